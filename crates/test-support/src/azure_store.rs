@@ -1,4 +1,4 @@
-//! Azure Blob Storage on loopback, by Microsoft's emulator.
+//! Runs Azurite, Microsoft's Azure Blob Storage emulator, on loopback.
 
 use crate::http_server::Request;
 use crate::requirement::skip;
@@ -8,13 +8,12 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 pub const ACCOUNT: &str = "lifeboat";
-/// The password, which the store wants in Base64.
+/// The account key, before Base64 encoding.
 const KEY: &[u8] = b"geheim-geheim-geheim-geheim-gehe";
-/// A container.
 pub const CONTAINER: &str = "backups";
 const VERSION: &str = "2021-06-08";
 
-/// It ends when this is dropped.
+/// A running emulator, killed on drop.
 pub struct Azurite {
     process: Child,
     /// Such as `127.0.0.1:40181`.
@@ -22,7 +21,8 @@ pub struct Azurite {
 }
 
 impl Azurite {
-    /// Starts it with its log in a folder. If the program is missing, skips the test and returns `None`.
+    /// Starts Azurite with its log in `dir`. Skips the test and returns `None` if it is not
+    /// installed.
     #[must_use]
     pub fn start(dir: &Path) -> Option<Azurite> {
         let path = dir.join("azurite.log");
@@ -66,13 +66,12 @@ impl Azurite {
         Some(server)
     }
 
-    /// The address of the account.
     #[must_use]
     pub fn endpoint(&self) -> String {
         format!("http://{}/{ACCOUNT}", self.address)
     }
 
-    /// As the portal shows it.
+    /// Returns a connection string in the format of the Azure portal.
     #[must_use]
     pub fn connection_string(&self) -> String {
         format!(
@@ -82,14 +81,14 @@ impl Azurite {
         )
     }
 
-    /// A shared access signature for everything, which is valid for an hour:
+    /// Returns a shared access signature with all permissions, valid for an hour:
     /// <https://learn.microsoft.com/rest/api/storageservices/create-account-sas>
     #[must_use]
     pub fn shared_access(&self) -> String {
         self.shared_access_for("rwdlac")
     }
 
-    /// The same for some rights, such as `lc` to list and to create.
+    /// Returns a signature with the given permissions, such as `lc` for list and create.
     #[must_use]
     pub fn shared_access_for(&self, rights: &str) -> String {
         let (services, types) = ("b", "sco");

@@ -1,35 +1,34 @@
-//! A maker of bbolt files, written from the format's description alone so that it can't share a
-//! mistake with the reader under test. It makes what etcd would never write, too: other page sizes and
-//! byte orders, nested and inline buckets, stored free lists.
+//! Writes bbolt files.
+//!
+//! The writer is based on the format description alone, so that it cannot share a bug with the
+//! reader under test. It can also produce what etcd never writes: other page sizes and byte orders,
+//! nested and inline buckets, and stored freelists.
 
 use ring::digest::{SHA256, digest};
 use std::collections::BTreeMap;
 
-/// One element of a bucket.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Node {
     Value(Vec<u8>),
-    /// A nested bucket.
     Bucket(Tree),
 }
 
 /// The elements of a bucket, by key.
 pub type Tree = BTreeMap<Vec<u8>, Node>;
 
-/// How a file is to be written.
 #[derive(Debug, Clone)]
 pub struct Options {
     /// Page size, in bytes.
     pub page_size: usize,
     /// As on s390x.
     pub big_endian: bool,
-    /// Whether small buckets go into their parent's page, as bbolt does it.
+    /// Whether small buckets are inlined in their parent's page, as bbolt does.
     pub inline: bool,
     /// Maximum number of elements per page, to make deep trees with little data.
     pub max_elements: usize,
-    /// The page ids of the stored free list. If `None`, no free list is stored, as etcd does it.
+    /// The page IDs in the stored freelist. `None` stores no freelist, like etcd.
     pub freelist: Option<Vec<u64>>,
-    /// Pages behind the ones in use that no tree refers to.
+    /// The number of unreferenced pages after the last used one.
     pub unused_pages: u64,
     /// Transaction id of the meta on page 0; page 1 has the one before.
     pub txid: u64,
@@ -49,7 +48,7 @@ impl Default for Options {
     }
 }
 
-/// Makes a tree of values.
+/// Builds a bucket of plain values.
 pub fn values<K: Into<Vec<u8>>, V: Into<Vec<u8>>>(
     entries: impl IntoIterator<Item = (K, V)>,
 ) -> Node {
@@ -62,14 +61,11 @@ pub fn values<K: Into<Vec<u8>>, V: Into<Vec<u8>>>(
 }
 
 const NO_FREELIST: u64 = u64::MAX;
-/// Page flag of a branch page.
 pub const BRANCH: u16 = 1;
-/// Page flag of a leaf page.
 pub const LEAF: u16 = 2;
 const META: u16 = 4;
 const FREELIST: u16 = 16;
 
-/// Writes a whole file.
 pub fn write(root: &Tree, options: &Options) -> Vec<u8> {
     let mut writer = Writer {
         options,
@@ -104,7 +100,7 @@ pub fn write(root: &Tree, options: &Options) -> Vec<u8> {
     out
 }
 
-/// A page header and meta, with the right checksum.
+/// Returns a meta page with a valid checksum.
 pub fn meta(
     options: &Options,
     slot: u64,
@@ -134,7 +130,7 @@ pub fn meta(
     page
 }
 
-/// Puts the right checksum on the meta of a page that a test has changed.
+/// Recomputes the checksum of a meta page that a test has modified.
 pub fn fix_checksum(file: &mut [u8], page_at: usize) {
     let body = &file[page_at + 16..page_at + 72];
     let checksum = body.iter().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
@@ -194,7 +190,7 @@ impl Writer<'_> {
         id
     }
 
-    /// Writes a bucket's tree and gives its first page.
+    /// Writes a bucket's tree and returns its root page.
     fn tree(&mut self, tree: &Tree) -> u64 {
         let elements: Vec<_> = tree
             .iter()
@@ -299,7 +295,7 @@ impl Writer<'_> {
     }
 }
 
-/// Adds the SHA-256 that makes a snapshot of a database.
+/// Appends the SHA-256 trailer that turns a database into a snapshot.
 pub fn with_trailer(mut database: Vec<u8>) -> Vec<u8> {
     let digest = digest(&SHA256, &database);
     database.extend(digest.as_ref());

@@ -1,10 +1,10 @@
-//! Where real etcd programs are on this machine.
+//! Locates the etcd binaries that tests run.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Environment variable: a folder with etcd programs, or with one such folder per version.
+/// Environment variable: a directory with etcd binaries, or with one subdirectory per version.
 pub const ETCD_DIR: &str = "ETCD_LIFEBOAT_TEST_ETCD_DIR";
 
 /// A minor version of etcd.
@@ -20,20 +20,17 @@ impl fmt::Display for Version {
     }
 }
 
-/// The programs of one version.
+/// The binaries of one etcd version.
 #[derive(Debug, Clone)]
 pub struct Binaries {
-    /// Minor version, as `etcd --version` shows it.
     pub version: Version,
-    /// The server.
     pub etcd: PathBuf,
-    /// The client.
     pub etcdctl: PathBuf,
-    /// The offline tool; 3.4 has none.
+    /// etcd 3.4 has no etcdutl.
     pub etcdutl: Option<PathBuf>,
 }
 
-/// The cache folder for fetched or built etcd programs. It has a folder per version.
+/// Returns the cache of downloaded or built binaries, which has one directory per version.
 pub fn cache_dir() -> PathBuf {
     let base = std::env::var_os("XDG_CACHE_HOME")
         .map(PathBuf::from)
@@ -42,12 +39,12 @@ pub fn cache_dir() -> PathBuf {
     base.join("etcd-lifeboat").join("etcd")
 }
 
-/// Where etcd's own reader of logs is, if it was built.
+/// Returns the path of `etcd-dump-logs`, which may not have been built.
 pub fn dump_logs() -> PathBuf {
     cache_dir().join("etcd-dump-logs")
 }
 
-/// etcd's own reader of logs. If it is missing, skips the test and returns `None`.
+/// Returns the path of `etcd-dump-logs`. Skips the test and returns `None` if it is missing.
 pub fn require_dump_logs() -> Option<PathBuf> {
     let found = Some(dump_logs()).filter(|program| program.is_file());
     if found.is_none() {
@@ -56,7 +53,7 @@ pub fn require_dump_logs() -> Option<PathBuf> {
     found
 }
 
-/// Finds the programs of a version: in the folder that the environment names, in `PATH`, in the cache.
+/// Finds the binaries of a version in [`ETCD_DIR`], `PATH` or the cache, in that order.
 pub fn find(version: Version) -> Option<Binaries> {
     let named = std::env::var_os(ETCD_DIR)
         .map(PathBuf::from)
@@ -79,7 +76,6 @@ pub fn find(version: Version) -> Option<Binaries> {
         .find_map(|dir| in_dir(&dir, version))
 }
 
-/// The programs of a version in one folder.
 pub fn in_dir(dir: &Path, version: Version) -> Option<Binaries> {
     let program = |name: &str| Some(dir.join(name)).filter(|path| path.is_file());
     let etcd = program("etcd")?;
@@ -98,7 +94,7 @@ pub fn in_dir(dir: &Path, version: Version) -> Option<Binaries> {
 /// Environment variable: the version for tests that do not name one. The default is 3.6.
 pub const USUAL_VERSION: &str = "LIFEBOAT_TEST_ETCD_VERSION";
 
-/// The programs of the version that most tests use. If they are missing, skips the test and returns `None`.
+/// Like [`require`], for the version that most tests use.
 pub fn require_usual() -> Option<Binaries> {
     let named = std::env::var(USUAL_VERSION).ok();
     let version = named.map_or(Version(3, 6), |named| {
@@ -111,7 +107,7 @@ pub fn require_usual() -> Option<Binaries> {
     require(version)
 }
 
-/// The programs of a version. If they are missing, skips the test and returns `None`.
+/// Finds the binaries of a version. Skips the test and returns `None` if they are missing.
 pub fn require(version: Version) -> Option<Binaries> {
     let found = find(version);
     if found.is_none() {
@@ -123,7 +119,7 @@ pub fn require(version: Version) -> Option<Binaries> {
 }
 
 impl Binaries {
-    /// What `snapshot status` says of a file, as JSON: etcdutl's, or etcdctl's where there is no etcdutl.
+    /// Runs `snapshot status -w json` with etcdutl, or with etcdctl if there is no etcdutl.
     pub fn snapshot_status(&self, file: &Path) -> std::process::Output {
         let mut command = Command::new(self.etcdutl.as_ref().unwrap_or(&self.etcdctl));
         command

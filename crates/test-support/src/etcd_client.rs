@@ -1,6 +1,6 @@
-//! Fills a real etcd with data, from tests that are not async.
+//! Provides a blocking client that fills a real etcd with test data.
 //!
-//! The crate `etcd-client` could do it, but needs the program `protoc` when it is built.
+//! The `etcd-client` crate on crates.io is not used because it needs `protoc` to build.
 
 use crate::pki::Pki;
 use tokio::runtime::Runtime;
@@ -18,7 +18,7 @@ use api::lease_client::LeaseClient;
 use api::maintenance_client::MaintenanceClient;
 use api::request_op::Request as Op;
 
-/// One change of a transaction.
+/// One operation in a transaction.
 #[derive(Debug, Clone)]
 pub enum Change {
     /// Puts a value, attached to a lease unless that is 0.
@@ -27,23 +27,19 @@ pub enum Change {
     PutKeepingLease(Vec<u8>, Vec<u8>),
     /// Attaches a key to a lease, and keeps its value.
     PutKeepingValue(Vec<u8>, i64),
-    /// Deletes all keys from the first to before the second.
+    /// Deletes the keys in a half-open range.
     DeleteRange(Vec<u8>, Vec<u8>),
-    /// A transaction within the transaction.
     Transaction(Transaction),
 }
 
-/// Changes that depend on comparisons.
 #[derive(Debug, Clone, Default)]
 pub struct Transaction {
     pub comparisons: Vec<Comparison>,
-    /// If all comparisons hold.
     pub success: Vec<Change>,
-    /// Otherwise.
     pub failure: Vec<Change>,
 }
 
-/// A comparison of all keys from `key` to before `range_end`, or of `key` alone.
+/// A comparison over `key..range_end`, or over `key` alone.
 #[derive(Debug, Clone)]
 pub struct Comparison {
     pub key: Vec<u8>,
@@ -75,7 +71,7 @@ impl Client {
         Client::connect_with(endpoint, None)
     }
 
-    /// Connects to a server, with the client's certificate where there is one.
+    /// Connects to a server, with the client certificate from `pki` if given.
     pub fn connect_with(endpoint: &str, pki: Option<&Pki>) -> Client {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
@@ -117,7 +113,7 @@ impl Client {
             .into_inner()
     }
 
-    /// Puts one value and gives the revision.
+    /// Puts one value and returns the revision.
     pub fn put(&self, key: &[u8], value: &[u8]) -> i64 {
         let request = api::PutRequest {
             key: key.to_vec(),
@@ -146,7 +142,8 @@ impl Client {
         Some(response.header.unwrap_or_default().revision)
     }
 
-    /// Puts one value, also if that takes long or a leader is elected meanwhile. Returns `false` if the database is full.
+    /// Puts one value, retrying through timeouts and elections. Returns `false` if the database is
+    /// full.
     pub fn put_unless_full(&self, key: &[u8], value: &[u8]) -> bool {
         let request = api::PutRequest {
             key: key.to_vec(),
@@ -165,7 +162,7 @@ impl Client {
         }
     }
 
-    /// Deletes all keys from `key` to before `range_end`; just `key` if that is empty.
+    /// Deletes `key..range_end`, or only `key` if `range_end` is empty.
     pub fn delete(&self, key: &[u8], range_end: &[u8]) {
         let request = api::DeleteRangeRequest {
             key: key.to_vec(),
@@ -176,14 +173,14 @@ impl Client {
         });
     }
 
-    /// Makes a transaction, and returns whether the server did.
+    /// Runs a transaction and returns whether the server accepted it.
     pub fn try_transact(&self, transaction: Transaction) -> bool {
         let mut client = KvClient::new(self.channel.clone());
         let answer = self.runtime.block_on(client.txn(transaction.request()));
         answer.is_ok()
     }
 
-    /// Makes changes in one transaction and gives the revision.
+    /// Applies changes in one transaction and returns the revision.
     pub fn transact(&self, changes: impl IntoIterator<Item = Change>) -> i64 {
         let request = transaction(changes);
         let response = self.run(request, async |channel, request| {
@@ -192,7 +189,7 @@ impl Client {
         response.header.unwrap_or_default().revision
     }
 
-    /// Makes many transactions, some of them at the same time.
+    /// Runs many transactions concurrently.
     pub fn transact_many(&self, transactions: impl IntoIterator<Item = Vec<Change>>) {
         const AT_ONCE: usize = 32;
         self.runtime.block_on(async {
@@ -233,7 +230,7 @@ impl Client {
         });
     }
 
-    /// Asks for a lease, and returns whether the server grants it.
+    /// Requests a lease and returns whether it was granted.
     pub fn try_grant_lease(&self, id: i64, ttl_s: i64) -> bool {
         let mut client = LeaseClient::new(self.channel.clone());
         let request = api::LeaseGrantRequest { ttl: ttl_s, id };
@@ -248,7 +245,6 @@ impl Client {
         });
     }
 
-    /// The server's id and its revision.
     pub fn member_id_and_revision(&self) -> (u64, i64) {
         let response = self.run(api::StatusRequest {}, async |channel, request| {
             MaintenanceClient::new(channel).status(request).await
@@ -257,12 +253,12 @@ impl Client {
         (header.member_id, header.revision)
     }
 
-    /// Raises the alarm that the member is out of space.
+    /// Raises the NOSPACE alarm.
     pub fn raise_no_space(&self, member_id: u64) {
         self.raise(member_id, api::AlarmType::Nospace);
     }
 
-    /// Raises the alarm that the data of the member differs from that of the others.
+    /// Raises the CORRUPT alarm.
     pub fn raise_corrupt(&self, member_id: u64) {
         self.raise(member_id, api::AlarmType::Corrupt);
     }
@@ -278,22 +274,22 @@ impl Client {
         });
     }
 
-    /// Defragments the database file of the server.
     pub fn defragment(&self) {
         self.run(api::DefragmentRequest {}, async |channel, request| {
             MaintenanceClient::new(channel).defragment(request).await
         });
     }
 
-    /// Lets the server write all changes to its database file now. By itself, it waits up to 100 ms, and reports the old size until then.
+    /// Makes the server commit its pending batch. Otherwise it waits up to 100 ms and reports the
+    /// old database size until then.
     pub fn write_batch(&self) {
-        // It does that before it hashes (etcd: `mvcc/kvstore.go`, `hash`).
+        // etcd commits before it hashes (etcd: `mvcc/kvstore.go`, `hash`).
         self.run(api::HashRequest {}, async |channel, request| {
             MaintenanceClient::new(channel).hash(request).await
         });
     }
 
-    /// Adds users and roles and turns authentication on; only root may do anything from then on.
+    /// Adds users and roles and enables authentication. Only root has any permissions.
     pub fn enable_auth(&self, root_password: &str) {
         let add_role = |name: &str| {
             let request = api::AuthRoleAddRequest { name: name.into() };

@@ -1,9 +1,9 @@
-//! Records as etcd writes them, and a store that makes them as etcd does.
+//! Builds MVCC records and databases in etcd's format.
 
 use crate::bolt_file::{Node, Tree, values};
 use std::collections::BTreeMap;
 
-/// The key of a record.
+/// Encodes a revision as the key of a record.
 pub fn revision(main: i64, sub: i64) -> Vec<u8> {
     [&main.to_be_bytes()[..], b"_", &sub.to_be_bytes()].concat()
 }
@@ -13,7 +13,7 @@ pub fn main_revision(raw: &[u8]) -> i64 {
     i64::from_be_bytes(raw[..8].try_into().unwrap())
 }
 
-/// The key of a deletion's record.
+/// Encodes a revision as the key of a tombstone.
 pub fn tombstone(main: i64, sub: i64) -> Vec<u8> {
     [revision(main, sub), b"t".to_vec()].concat()
 }
@@ -26,7 +26,7 @@ fn varint(out: &mut Vec<u8>, mut number: u64) {
     out.push(number as u8);
 }
 
-/// A record's value; zeros are left out, as protobuf does it.
+/// Encodes the value of a record, omitting zero fields as protobuf does.
 pub fn key_value(
     key: &[u8],
     create_revision: i64,
@@ -61,7 +61,7 @@ pub fn key_value(
     out
 }
 
-/// A small store with one change per revision, as etcd numbers them.
+/// A small model of etcd's MVCC store, with one change per revision.
 #[derive(Debug, Clone)]
 pub struct Store {
     /// The newest revision; an empty store is at 1.
@@ -98,7 +98,6 @@ impl Store {
         self.records.insert(revision(self.revision, 0), record);
     }
 
-    /// Deletes a key, if it is alive.
     pub fn delete(&mut self, key: &[u8]) {
         if self.alive.remove(key).is_some() {
             self.revision += 1;
@@ -107,7 +106,7 @@ impl Store {
         }
     }
 
-    /// Removes what a compaction removes: of each key all records up to the revision but its newest put.
+    /// Removes all records up to the revision, except the newest put of each live key.
     pub fn compact(&mut self, compact_revision: i64) {
         let key_of = |record: &[u8]| record[2..2 + usize::from(record[1])].to_vec();
         let mut newest = BTreeMap::new();
@@ -127,7 +126,7 @@ impl Store {
         self.alive.len() as u64
     }
 
-    /// A whole database with these records.
+    /// Returns a complete database with these records.
     pub fn database(&self) -> Tree {
         let consistent_index = (self.revision as u64 + 3).to_be_bytes();
         let mut tree = Tree::new();

@@ -1,4 +1,4 @@
-//! A real etcd on loopback, for the time of a test.
+//! Runs a real etcd on loopback for the duration of a test.
 
 use crate::etcd_binaries::{Binaries, require_usual};
 use crate::etcd_client::Client;
@@ -11,14 +11,15 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The default data directory of a server. It is below the server's own folder, as it is below the root directory on a node.
+/// The default data directory, relative to the server's directory, which stands in for a node's
+/// root.
 const DATA_DIR: &str = "/var/lib/etcd";
 
-/// A running server; dropping it ends it and removes its data.
+/// A running server. Dropping it kills the process and removes its data.
 pub struct Server {
-    /// Programs of the running version. `start_again` can change the version.
+    /// The binaries of the running version, which `start_again` can change.
     pub binaries: Binaries,
-    /// URL for clients. It stays the same when the server is started again.
+    /// The client URL, which is stable across restarts.
     pub endpoint: String,
     /// Certificates of the server and of its clients, or `None` without TLS.
     pub pki: Option<Pki>,
@@ -26,7 +27,7 @@ pub struct Server {
     child: Child,
 }
 
-/// Where a member is, and how it is started there.
+/// The addresses, directories and flags of a member.
 struct Place {
     endpoint: String,
     peer: String,
@@ -36,7 +37,7 @@ struct Place {
     disk: Option<PathBuf>,
     network: Option<Arc<PrivateNetwork>>,
     flags: Vec<String>,
-    // Reserved also while the server is down.
+    // The ports stay reserved while the server is down.
     _ports: Option<[ReservedPort; 2]>,
 }
 
@@ -56,7 +57,7 @@ impl Place {
         Place {
             endpoint: format!("{scheme}://127.0.0.1:{}", ports[0]),
             peer: format!("http://127.0.0.1:{}", ports[1]),
-            // The name is how the server is recognised as ours.
+            // The unique name identifies the server as ours.
             name: dir
                 .path()
                 .file_name()
@@ -80,7 +81,7 @@ impl Place {
         root.join(self.data_dir.trim_start_matches('/'))
     }
 
-    /// A command, in the member's network.
+    /// Returns a command that runs in the member's network.
     fn command(&self, program: &Path) -> Command {
         match &self.network {
             Some(network) => network.command(program),
@@ -94,7 +95,7 @@ impl Place {
             .append(true)
             .open(self.dir.path().join("log"))
             .unwrap();
-        // Ends the server also if the test is killed.
+        // Kills the server even if the test is killed.
         let mut command = self.command(Path::new("setpriv"));
         command
             .args(["--pdeathsig", "KILL"])
@@ -138,24 +139,23 @@ impl Place {
     }
 }
 
-/// How a server is started.
 #[derive(Debug, Clone, Default)]
 pub struct Options {
-    /// With TLS, and only for clients with a certificate.
+    /// Serve TLS and require client certificates.
     pub tls: bool,
-    /// Additional flags of etcd.
+    /// Additional etcd flags.
     pub flags: Vec<String>,
-    /// Where its data is below its own folder, if not in `/var/lib/etcd`.
+    /// The data directory relative to the server's directory. Defaults to `/var/lib/etcd`.
     pub data_dir: Option<&'static str>,
-    /// The directory of another disk on which its data is, and which is not removed with the server.
+    /// A directory on another disk to hold the data. It outlives the server.
     pub disk: Option<PathBuf>,
-    /// The network of the server, in which it listens on etcd's usual ports. If `None`, it listens on free ports of loopback.
+    /// A network in which to listen on etcd's standard ports. `None` uses free loopback ports.
     pub network: Option<Arc<PrivateNetwork>>,
-    /// Certificates of another server, instead of its own.
+    /// Existing certificates to use instead of new ones.
     pub pki: Option<Pki>,
 }
 
-/// A member that has not started yet, so that a test can make its data directory.
+/// A member that has not started yet, so that a test can create its data directory.
 pub struct Prepared {
     place: Place,
     binaries: Binaries,
@@ -179,7 +179,6 @@ impl Prepared {
         &self.place.name
     }
 
-    /// Where it will listen to clients.
     pub fn endpoint(&self) -> &str {
         &self.place.endpoint
     }
@@ -188,7 +187,7 @@ impl Prepared {
         &self.place.peer
     }
 
-    /// The flags of a restore for a cluster of this member alone.
+    /// Returns the restore flags for a cluster with only this member.
     pub fn flags(&self) -> [String; 3] {
         let (name, url) = (self.name(), self.peer_url());
         [
@@ -198,14 +197,13 @@ impl Prepared {
         ]
     }
 
-    /// Does not exist yet. The directory above it exists.
+    /// Returns the data directory, creating only its parent.
     pub fn data_dir(&self) -> PathBuf {
         let dir = self.place.data_dir();
         std::fs::create_dir_all(dir.parent().unwrap()).unwrap();
         dir
     }
 
-    /// Adds a flag of etcd.
     pub fn flag(&mut self, flag: &str) {
         self.place.flags.push(flag.into());
     }
@@ -229,7 +227,8 @@ impl Prepared {
 }
 
 impl Server {
-    /// A server of the usual version with TLS, and only for clients with a certificate. `None` if there is no etcd, and the test is skipped.
+    /// Starts the default version with mutual TLS. Skips the test and returns `None` if etcd is
+    /// missing.
     pub fn usual_with_tls() -> Option<Server> {
         let options = Options {
             tls: true,
@@ -247,7 +246,7 @@ impl Server {
         Server::start_cluster(binaries, options, 1).remove(0)
     }
 
-    /// Starts the members of one cluster, with one certificate authority if they speak TLS.
+    /// Starts the members of one cluster. With TLS, they share a certificate authority.
     pub fn start_cluster(binaries: &Binaries, options: &Options, members: usize) -> Vec<Server> {
         let mut places: Vec<_> = (0..members).map(|_| Place::new(options)).collect();
         let ca = options.tls.then(CertificateAuthority::new);
@@ -329,22 +328,19 @@ impl Server {
         path
     }
 
-    /// A client for writes.
     pub fn client(&self) -> Client {
         Client::connect_with(&self.endpoint, self.pki.as_ref())
     }
 
-    /// The folder of the server, which is removed with it.
+    /// Returns the server's directory, which is removed on drop.
     pub fn dir(&self) -> &Path {
         self.place.dir.path()
     }
 
-    /// The data directory of the server.
     pub fn data_dir(&self) -> PathBuf {
         self.place.data_dir()
     }
 
-    /// The database file of the server.
     pub fn db(&self) -> PathBuf {
         self.place.data_dir().join("member/snap/db")
     }
@@ -353,7 +349,7 @@ impl Server {
         self.child.id()
     }
 
-    /// Sends a signal, with the name as `kill` expects it, such as `-STOP`.
+    /// Sends a signal, named as for `kill`, such as `-STOP`.
     pub fn signal(&self, name: &str) {
         let pid = self.child.id().to_string();
         let sent = Command::new("kill").args([name, &pid]).status();
@@ -370,12 +366,12 @@ impl Server {
         }
     }
 
-    /// Whether the process exists. A frozen server counts as running.
+    /// Returns whether the process exists. A frozen server counts as running.
     pub fn is_running(&mut self) -> bool {
         self.child.try_wait().is_ok_and(|status| status.is_none())
     }
 
-    /// Joins a cluster as a learner, which has no vote.
+    /// Starts a learner in the cluster of `of`.
     pub fn start_learner(of: &Server) -> Server {
         let mut place = Place::new(&Options {
             tls: of.pki.is_some(),
@@ -400,7 +396,7 @@ impl Server {
             "--initial-cluster-state=existing".into(),
         ];
         let learner = place.start(&of.binaries, of.pki.clone());
-        // A learner does not answer requests for the member list. So its status shows that it has started.
+        // A learner does not serve the member list, so poll its status instead.
         let deadline = Instant::now() + Duration::from_secs(20);
         while !learner.etcdctl(&["endpoint", "status"]).status.success() {
             assert!(Instant::now() < deadline, "the learner did not start");
@@ -409,7 +405,7 @@ impl Server {
         learner
     }
 
-    /// Gives a learner its vote, as soon as it has caught up.
+    /// Promotes a learner as soon as it has caught up.
     pub fn promote(&self, learner: &Server) {
         let (id, _) = learner.client().member_id_and_revision();
         let deadline = Instant::now() + Duration::from_secs(20);
@@ -421,21 +417,21 @@ impl Server {
             assert!(Instant::now() < deadline, "the learner was not promoted");
             std::thread::sleep(Duration::from_millis(100));
         }
-        // It refuses this until it has applied the change itself.
+        // The learner rejects this read until it has applied its own promotion.
         while !learner.etcdctl(&["get", "x"]).status.success() {
             assert!(Instant::now() < deadline, "the learner has no vote");
             std::thread::sleep(Duration::from_millis(20));
         }
     }
 
-    /// Starts a stopped server again, with any version.
+    /// Restarts a stopped server, with any version.
     pub fn start_again(&mut self, binaries: &Binaries) {
         self.binaries = binaries.clone();
         self.child = self.place.spawn(binaries, self.pki.as_ref());
         self.wait_until_ready();
     }
 
-    /// Starts all members of a cluster again without their data. The same flags make the same ids again.
+    /// Wipes and restarts all members of a cluster. The same flags yield the same IDs.
     pub fn build_again(mut members: Vec<&mut Server>) {
         members.iter_mut().for_each(|member| member.crash());
         for member in &mut members {
@@ -445,7 +441,7 @@ impl Server {
         members.into_iter().for_each(Server::wait_until_ready);
     }
 
-    /// Ends the server as a crash does.
+    /// Kills the server with SIGKILL.
     pub fn crash(&mut self) {
         self.child.kill().unwrap();
         self.child.wait().unwrap();

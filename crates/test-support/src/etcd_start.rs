@@ -7,16 +7,14 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// Whether etcd works with the snapshot.
+/// The result of starting etcd from a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Started {
-    /// It serves clients.
     Serves,
-    /// The restore refused the file or died, or the server did.
+    /// The restore or the server failed.
     Died(String),
 }
 
-/// A process that is killed when this value is dropped.
 struct KilledOnDrop(Child);
 
 impl Drop for KilledOnDrop {
@@ -38,7 +36,7 @@ pub fn start(binaries: &Binaries, snapshot: &Path) -> Started {
         .arg("--data-dir")
         .arg(&data)
         .env("ETCDCTL_API", "3");
-    // A restore of a damaged file may also hang.
+    // Restoring a corrupt file can also hang.
     if let Err(problem) = run(&mut restore, &dir.path().join("restore"), |_| false) {
         return Started::Died(format!("restore: {problem}"));
     }
@@ -62,7 +60,7 @@ pub fn start(binaries: &Binaries, snapshot: &Path) -> Started {
     }
 }
 
-/// Runs a command until its output is enough, or until it exits with success.
+/// Runs a command until `enough` accepts its output or it exits successfully.
 fn run(command: &mut Command, log: &Path, enough: impl Fn(&str) -> bool) -> Result<(), String> {
     const WITHIN: Duration = Duration::from_secs(60);
     let out = std::fs::File::create(log).unwrap();

@@ -1,5 +1,6 @@
-//! Disks that lie, hang, lose what was not synced, or free space late: a filesystem of its own in an image, so that
-//! no other file of the machine is touched.
+//! Simulates disks that corrupt data, hang, lose unsynced writes or free space late.
+//!
+//! Each disk is a filesystem in its own image file, so no other file on the host is affected.
 
 use crate::requirement::skip;
 use crate::scratch_dir::ScratchDir;
@@ -10,10 +11,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 const BLOCK_BYTES: usize = 4096;
-/// A block is first recognised by this number of bytes, and then compared completely.
+/// Blocks are looked up by this many leading bytes, and then compared in full.
 const KEY_BYTES: usize = 64;
 
-/// What the image is formatted with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Filesystem {
     /// Frees blocks when nobody holds the file open.
@@ -25,7 +25,7 @@ pub enum Filesystem {
 }
 
 impl Filesystem {
-    /// The program that makes it, and its flags.
+    /// Returns the mkfs command and its flags.
     #[must_use]
     pub fn mkfs(self) -> (&'static str, &'static [&'static str]) {
         match self {
@@ -44,7 +44,7 @@ pub struct FaultyDisk {
 }
 
 impl FaultyDisk {
-    /// Creates and mounts a filesystem of this size. If this machine cannot do that, skips the test and returns `None`.
+    /// Creates and mounts a filesystem. Skips the test and returns `None` if the host cannot.
     #[must_use]
     pub fn mount(filesystem: Filesystem, mib: u64) -> Option<FaultyDisk> {
         let dir = ScratchDir::create("lifeboat-disk-");
@@ -87,7 +87,6 @@ impl FaultyDisk {
         mount("loop").or_else(|problem| mount("loop,nouuid").map_err(|_| problem))
     }
 
-    /// The directory on which the filesystem is mounted.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.mount
@@ -105,7 +104,7 @@ impl FaultyDisk {
         text.lines().last().unwrap().trim().parse().unwrap()
     }
 
-    /// Creates a file that is so large that only this number of MiB is free.
+    /// Fills the disk until only `mib` MiB are free.
     pub fn leave_free(&self, mib: u64) {
         self.sync();
         let size_bytes = self.free_bytes().saturating_sub(mib << 20);
@@ -129,25 +128,24 @@ impl FaultyDisk {
         self.sync();
     }
 
-    /// Writes out what is not yet on the disk.
     pub fn sync(&self) {
         run(Command::new("sync").arg("-f").arg(&self.mount)).unwrap();
     }
 
-    /// Makes each write wait, without a way to interrupt it, until the returned value is dropped.
+    /// Blocks all writes uninterruptibly until the returned guard is dropped.
     #[must_use]
     pub fn freeze(&self) -> Frozen<'_> {
         run(Command::new("fsfreeze").arg("-f").arg(&self.mount)).unwrap();
         Frozen(self)
     }
 
-    /// Changes a byte in each of so many blocks of a file, on the disk, below the filesystem: a process that reads the file from memory does
-    /// not see the change. Returns the number of changed blocks.
+    /// Flips a byte in up to `blocks` blocks of a file, below the filesystem, so that reads from
+    /// the page cache do not see it. Returns the number of changed blocks.
     pub fn corrupt(&self, file: &Path, from_block: usize, blocks: usize) -> usize {
         let mut bytes = std::fs::read(file).unwrap();
-        // On the disk, the last block has zeros behind the end of the file.
+        // On disk, the last block is padded with zeros.
         bytes.resize(bytes.len().next_multiple_of(BLOCK_BYTES), 0);
-        // A block that only repeats one byte can be on the disk in many places.
+        // A block of one repeated byte can occur in many places on the disk.
         let wanted: HashMap<&[u8], &[u8]> = bytes
             .chunks_exact(BLOCK_BYTES)
             .skip(from_block)
@@ -175,12 +173,13 @@ impl FaultyDisk {
         changed
     }
 
-    /// Simulates a power failure: data that was not synced is lost. The filesystem is mounted again when this returns.
+    /// Simulates a power failure, losing unsynced data, and remounts the filesystem.
     pub fn cut_power(&self) {
         let mut shutdown = Command::new("xfs_io");
         run(shutdown.args(["-x", "-c", "shutdown"]).arg(&self.mount)).unwrap();
         run(Command::new("umount").arg(&self.mount)).unwrap();
-        // Another process may have inherited the mount, which keeps the filesystem in its state. So a copy of the image is mounted.
+        // Another process may have inherited the mount, which keeps the filesystem shut down, so
+        // mount a copy of the image.
         let copy = self.dir.path().join("copy");
         run(Command::new("cp")
             .arg("--sparse=always")
@@ -197,7 +196,7 @@ impl Drop for FaultyDisk {
     }
 }
 
-/// While this value exists, writes to the filesystem wait.
+/// Blocks writes to the filesystem until dropped.
 pub struct Frozen<'d>(&'d FaultyDisk);
 
 impl Drop for Frozen<'_> {

@@ -1,25 +1,26 @@
-//! A directory that never answers, like one of a server of NFS that is gone: the filesystem on it has a process that reads no request.
+//! Simulates a directory that never responds, like a dead NFS mount, with a FUSE filesystem whose
+//! requests are never read.
 
 use crate::requirement::skip;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// Whoever looks into the directory waits until this value is dropped. A signal that ends the process also ends the waiting.
+/// Blocks any access to the directory until dropped. A fatal signal also ends the wait.
 #[derive(Debug)]
 pub struct HangingDir {
     dir: PathBuf,
-    /// Open as long as the requests are to wait.
+    /// Requests block for as long as this is open.
     _device: File,
 }
 
 impl HangingDir {
-    /// Lets a directory hang. If this machine cannot do that, skips the test and returns `None`.
+    /// Makes a directory hang. Skips the test and returns `None` if the host cannot.
     #[must_use]
     pub fn mount(dir: &Path) -> Option<HangingDir> {
         let device = File::options().read(true).write(true).open("/dev/fuse");
         let mounted = device.and_then(|device| {
-            // The kernel knows the process of the filesystem by this file.
+            // The kernel identifies the FUSE server by this file descriptor.
             let mount = Command::new("mount")
                 .args(["-i", "-t", "fuse", "-o"])
                 .arg("fd=0,rootmode=40000,user_id=0,group_id=0")

@@ -1,4 +1,4 @@
-//! A small HTTP server on loopback whose answers a test chooses, and one that passes requests on to another server.
+//! Runs a small HTTP server on loopback that sends scripted responses or forwards requests.
 
 use crate::pki::Pki;
 use rustls::pki_types::pem::PemObject;
@@ -11,23 +11,23 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 
-/// What the client sends and gets, encrypted or not.
+/// A plain or TLS connection.
 trait Line: Read + Write + Send {}
 
 impl<L: Read + Write + Send> Line for L {}
 
-/// A request. Its content is only read when the test asks for it.
+/// A request whose body is read only on demand.
 pub struct Request {
     /// Such as `GET /path?query`.
     pub what: String,
-    /// By their names in lower case.
+    /// Headers by lowercase name.
     pub headers: BTreeMap<String, String>,
     head: Vec<u8>,
     stream: BufReader<Box<dyn Line>>,
     socket: TcpStream,
 }
 
-/// A running server. It ends when this is dropped.
+/// A running server, stopped on drop.
 #[derive(Debug)]
 pub struct HttpServer {
     /// Such as `127.0.0.1:40181`.
@@ -38,12 +38,12 @@ pub struct HttpServer {
 }
 
 impl HttpServer {
-    /// Each answer is sent as it is, and ends the connection.
+    /// Starts a server that sends each response verbatim and then closes the connection.
     pub fn start(answer: impl Fn(&mut Request) -> Vec<u8> + Send + Sync + 'static) -> HttpServer {
         Self::start_with(None, answer)
     }
 
-    /// The same with TLS, and with the certificate of a server.
+    /// Like `start`, but with TLS.
     pub fn start_secure(
         pki: &Pki,
         answer: impl Fn(&mut Request) -> Vec<u8> + Send + Sync + 'static,
@@ -76,7 +76,7 @@ impl HttpServer {
                 }
                 let (noted, answer, tls) = (noted.clone(), answer.clone(), tls.clone());
                 std::thread::spawn(move || {
-                    // A client that goes away is no fault of the test.
+                    // A client that disconnects does not fail the test.
                     let Ok(mut request) = Request::read(stream, tls) else {
                         return;
                     };
@@ -98,7 +98,7 @@ impl HttpServer {
         }
     }
 
-    /// What was asked until now.
+    /// Returns the request lines received so far.
     #[must_use]
     pub fn asked(&self) -> Vec<String> {
         let asked = self.asked.lock().unwrap_or_else(PoisonError::into_inner);
@@ -109,7 +109,7 @@ impl HttpServer {
 impl Drop for HttpServer {
     fn drop(&mut self) {
         self.is_over.store(true, Ordering::Relaxed);
-        // Wakes it.
+        // Wakes the accept loop.
         let _ = TcpStream::connect(&self.address);
         let _ = self.thread.take().map(JoinHandle::join);
     }
@@ -148,7 +148,7 @@ impl Request {
         })
     }
 
-    /// Asks a server without content, and returns its whole answer.
+    /// Sends a request without a body and returns the raw response.
     #[must_use]
     pub fn ask(address: &str, what: &str, headers: &str) -> String {
         let mut stream = TcpStream::connect(address).unwrap();
@@ -160,7 +160,6 @@ impl Request {
         answer
     }
 
-    /// The content.
     pub fn body(&mut self) -> Vec<u8> {
         let length = self.headers.get("content-length");
         let length = length.and_then(|length| length.parse().ok());
@@ -170,7 +169,7 @@ impl Request {
         body
     }
 
-    /// Connects the client with another server, as a proxy does it for `CONNECT`, until one of them ends it.
+    /// Tunnels the client to another server, as for `CONNECT`, until either side closes.
     pub fn connect_to(&self, address: &str) -> io::Result<()> {
         let server = TcpStream::connect(address)?;
         let mut client = self.socket.try_clone()?;
@@ -186,7 +185,7 @@ impl Request {
         copied.map(drop)
     }
 
-    /// Puts another line in the place of a header, before it is passed on.
+    /// Replaces a header line before the request is forwarded.
     pub fn replace_header(&mut self, name: &str, line: &str) {
         self.head = self.head_with(name, line);
     }
@@ -202,7 +201,7 @@ impl Request {
         format!("{}\r\n\r\n", lines.join("\r\n")).into_bytes()
     }
 
-    /// The same for a request that was sent to a proxy, and so has a whole URL.
+    /// Like `pass_on`, for a proxy request with an absolute URL.
     pub fn pass_on_as_proxy(&mut self, address: &str, body: &[u8]) -> Vec<u8> {
         let head = String::from_utf8_lossy(&self.head).into_owned();
         self.head = head
@@ -211,7 +210,8 @@ impl Request {
         self.pass_on(address, body)
     }
 
-    /// Asks another server the same, with this content, and returns its whole answer. It is empty if that server ends the connection.
+    /// Forwards the request with this body and returns the raw response, which is empty if the
+    /// server closes the connection.
     pub fn pass_on(&self, address: &str, body: &[u8]) -> Vec<u8> {
         let mut answer = Vec::new();
         if let Ok(mut server) = TcpStream::connect(address) {
@@ -219,7 +219,8 @@ impl Request {
             let _ = server.write_all(body);
             let length = self.headers.get("content-length");
             let length = length.and_then(|length| length.parse().ok());
-            // So it notices that the content is not complete. After a complete one, some servers would take this for a client that has gone.
+            // Half-close so that the server notices the truncated body. After a complete body, some
+            // servers would treat this as a disconnect.
             if length.is_some_and(|length: usize| body.len() < length) {
                 let _ = server.shutdown(Shutdown::Write);
             }
@@ -229,7 +230,6 @@ impl Request {
     }
 }
 
-/// An answer with this status and content.
 #[must_use]
 pub fn answer(status: u16, content: &str) -> Vec<u8> {
     let length = content.len();

@@ -1,4 +1,12 @@
-//! What the tests of etcd-lifeboat share: database files made by hand, real etcd servers.
+//! Provides the fixtures that etcd-lifeboat's tests share.
+//!
+//! - [`bolt_file`], [`etcd_content`]: handcrafted database files.
+//! - [`etcd_server`], [`etcd_client`], [`etcd_binaries`]: real etcd servers.
+//! - `kubernetes`, `real_nodes`, [`systemd_machine`]: clusters and hosts.
+//! - [`node_trees`]: the node file layout of each platform.
+//! - [`object_stores`], [`azure_store`], [`http_server`], [`registry`]: servers on loopback.
+//! - [`faulty_disk`], [`hanging_dir`], `lying_member`: fault injection.
+//! - [`requirement`]: skipping tests that the host cannot run.
 #![allow(
     missing_docs,
     clippy::unwrap_used,

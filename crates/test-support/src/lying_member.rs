@@ -1,4 +1,4 @@
-//! A member that speaks etcd's protocol and lies: what no real etcd can be made to do at will.
+//! Simulates an etcd member that misbehaves in ways that a real one cannot on demand.
 
 use std::pin::Pin;
 use tokio::net::TcpListener;
@@ -17,21 +17,21 @@ use api::maintenance_server::{Maintenance, MaintenanceServer};
 /// What the member does wrong.
 #[derive(Debug, Clone)]
 pub enum Lie {
-    /// Nothing: sends these bytes in pieces of 32 KiB.
+    /// Behaves correctly, sending these bytes in 32 KiB chunks.
     None(Vec<u8>),
-    /// Sends only this number of the bytes, and then ends the stream as if it were complete.
+    /// Sends only this many bytes, then ends the stream normally.
     EndsEarly(Vec<u8>, usize),
-    /// Sends only this number of the bytes, and then an error.
+    /// Sends only this many bytes, then an error.
     Fails(Vec<u8>, usize),
-    /// Sends only this number of the bytes, and then empty pieces for ever.
+    /// Sends only this many bytes, then empty chunks forever.
     SendsNothingForEver(Vec<u8>, usize),
     /// Sends the bytes, but reports that the cluster is at this revision.
     IsAhead(Vec<u8>, i64),
 }
 
-/// A running member. It ends when this value is dropped.
+/// A running member, stopped on drop.
 pub struct LyingMember {
-    /// URL for clients, with a free port of loopback.
+    /// The client URL, on a free loopback port.
     pub endpoint: String,
     _runtime: tokio::runtime::Runtime,
 }
@@ -40,7 +40,6 @@ pub struct LyingMember {
 struct Service(Lie);
 
 impl LyingMember {
-    /// Starts it on loopback.
     pub fn start(lie: Lie) -> LyingMember {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
@@ -129,7 +128,8 @@ impl Maintenance for Service {
             header: self.header(),
             version: "3.6.0".into(),
             db_size: self.bytes().len() as i64,
-            // Another leads: a follower's data is compared with its own, which this one can't do.
+            // Act as a follower, whose snapshot is compared with its own hash. This mock cannot
+            // compute one.
             leader: 3,
         }))
     }

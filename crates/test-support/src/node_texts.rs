@@ -1,7 +1,7 @@
-//! Files of nodes that are read as they are.
+//! Holds the static file contents for simulated nodes.
 
-/// The API server of a cluster that encrypts Secrets, and has audit and admission configurations: some of them on another disk, in the
-/// pod at another path.
+/// An API server with encryption, audit and admission configuration, some of it on another disk and
+/// mounted at a different path.
 pub(crate) const CONFIGURED_API_SERVER: &str = "apiVersion: v1
 kind: Pod
 metadata: {name: kube-apiserver, namespace: kube-system}
@@ -50,7 +50,7 @@ spec:
   - {name: k8s-certs, hostPath: {path: /etc/kubernetes/pki}}
 ";
 
-/// The API server of RKE2, with files of people.
+/// The RKE2 API server, with user-supplied files.
 pub(crate) const RKE2_API_SERVER: &str = "apiVersion: v1
 kind: Pod
 metadata: {name: kube-apiserver, namespace: kube-system}
@@ -65,7 +65,7 @@ spec:
     - --client-ca-file=/etc/ssl/certs/company.pem
 ";
 
-/// Secrets are encrypted.
+/// A configuration that encrypts Secrets.
 pub(crate) const ENCRYPTION: &str = r#"{"kind":"EncryptionConfiguration","apiVersion":"apiserver.config.k8s.io/v1","resources":[{"resources":["secrets"],"providers":[{"aescbc":{"keys":[{"name":"aescbckey","secret":"c2VjcmV0IGtleQ=="}]}},{"identity":{}}]}]}"#;
 
 pub(crate) const RKE2_ETCD: &str = "apiVersion: v1
@@ -76,7 +76,7 @@ spec:
   - {name: etcd, command: [etcd], args: [--config-file=/data/rke2/server/db/etcd/config]}
 ";
 
-/// The configuration of an admission plugin is in a file beside this one.
+/// An admission configuration that refers to a sibling file.
 pub(crate) const ADMISSION: &str = "plugins:\n- {name: ImagePolicyWebhook, path: webhook.yaml}\n";
 
 /// k3s-io/k3s: `install.sh`, `create_systemd_service_file`.

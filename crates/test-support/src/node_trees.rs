@@ -1,6 +1,7 @@
-//! The files of control-plane nodes, laid out below a folder as each platform lays them out on a node. Each
-//! platform has the source of its layout in a comment. The manifests and configurations are short: they have only what shows
-//! where etcd is, and what could mislead.
+//! Lays out the files of a control-plane node under a directory, as each platform does.
+//!
+//! A comment on each platform cites the source of its layout. Manifests and configurations contain
+//! only what locates etcd and what could mislead discovery.
 
 pub mod changed;
 mod kubespray;
@@ -13,7 +14,7 @@ use crate::pki::Pki;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-/// What runs etcd on a node.
+/// A platform and its way of running etcd.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// One of three nodes of OpenShift, of version 4.20 or newer.
@@ -22,15 +23,15 @@ pub enum Kind {
     OpenShiftSingleNode,
     /// MicroShift, which keeps etcd's data in `/var/lib/microshift/etcd`.
     MicroShift,
-    /// kubeadm as it is called directly.
+    /// Plain kubeadm.
     Kubeadm,
-    /// kubeadm as kubespray calls it.
+    /// kubeadm as configured by kubespray.
     KubesprayKubeadm,
     /// k3s with its own etcd.
     K3s,
-    /// RKE2 with its data elsewhere.
+    /// RKE2 with a custom data directory.
     Rke2,
-    /// kubespray with etcd as a service of the node.
+    /// kubespray with etcd as a host service.
     Kubespray,
     /// Debian's package, with TLS set up.
     Debian,
@@ -38,7 +39,7 @@ pub enum Kind {
     OwnUnit,
     /// One of two nodes of OpenShift whose etcd is started by pacemaker.
     OpenShiftWithFencing,
-    /// RKE2 with `profile: cis`, which runs etcd as a user of its own.
+    /// RKE2 with `profile: cis`, which runs etcd as a dedicated user.
     Rke2Hardened,
     /// A server of RKE2 that uses the etcd of other nodes.
     Rke2WithoutEtcd,
@@ -79,7 +80,8 @@ impl Kind {
         }
     }
 
-    /// Writes a node's files below `root`, for a member at `endpoint`. They have the owners that the platform gives them.
+    /// Writes a node's files under `root` for a member at `endpoint`, with the platform's
+    /// ownership.
     pub fn lay_out(self, root: &Path, endpoint: &str, pki: &Pki) {
         let node = Node {
             root: root.to_path_buf(),
@@ -133,7 +135,7 @@ impl Node<'_> {
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(mode)).unwrap();
     }
 
-    /// Files that nobody reads, with their own paths in them.
+    /// Writes placeholder files that contain their own paths.
     fn files(&self, paths: &[&str]) {
         for path in paths {
             self.file(path, 0o600, format!("this is {path}\n"));
@@ -157,8 +159,8 @@ impl Node<'_> {
         (&self.pki.server_cert, &self.pki.server_key)
     }
 
-    /// kubernetes/kubernetes: `cmd/kubeadm/app/phases/etcd/local.go`, `cmd/kubeadm/app/constants`; with `ssl`
-    /// for `pki` in kubespray's `roles/kubernetes/control-plane`.
+    /// kubernetes/kubernetes: `cmd/kubeadm/app/phases/etcd/local.go`, `cmd/kubeadm/app/constants`.
+    /// kubespray uses `ssl` instead of `pki` (`roles/kubernetes/control-plane`).
     fn kubeadm(&self, pki: &str) {
         let port = self.port;
         let dir = format!("/etc/kubernetes/{pki}");
@@ -291,7 +293,7 @@ status: {{}}
         let mounts = format!(
             r#"[{{"name":"static-pod-dir","mountPath":"/etc/kubernetes/manifests"}},{{"name":"resource-dir","mountPath":"{resources}"}},{{"name":"cert-dir","mountPath":"{in_container}"}},{{"name":"data-dir","mountPath":"/var/lib/etcd/"}}]"#
         );
-        // The script starts other programs with flags of the same names, and its words are escaped for the shell.
+        // The script runs other commands with the same flag names, and uses shell escapes.
         let script = format!(
             r#"#!/bin/sh\nset -e\nETCD_INITIAL_CLUSTER=$(discover-etcd-initial-cluster \\\n  --endpoints=${{ALL_ETCD_ENDPOINTS}} \\\n  --data-dir=/nowhere)\necho \"a\" \u0026\u0026 exec nice -n -19 etcd \\\n  --cert-file={in_container}/secrets/etcd-all-certs/etcd-serving-master-0.crt \\\n  --advertise-client-urls=https://${{NODE_master_0_IP}}:{port} \\\n  --listen-client-urls=https://0.0.0.0:{port}{more_urls} \\\n  --listen-peer-urls=https://0.0.0.0:2380 ||  mv a b\n"#
         );
@@ -336,8 +338,9 @@ status: {{}}
         ]);
     }
 
-    /// The same manifest without etcd's container, which podman runs instead (`EnableEtcdContainer` in the template;
-    /// ClusterLabs/resource-agents: `heartbeat/podman-etcd`). Its settings are beside its data.
+    /// Writes the manifest without the etcd container, which podman runs instead
+    /// (`EnableEtcdContainer` in the template; ClusterLabs/resource-agents:
+    /// `heartbeat/podman-etcd`). The configuration is in the data directory.
     fn openshift_with_fencing(&self) {
         self.openshift(&["master-0", "master-1"], true);
         let path = self.path("/etc/kubernetes/manifests/etcd-pod.yaml");
@@ -353,7 +356,8 @@ status: {{}}
         );
     }
 
-    /// kubernetes/kubernetes: `cmd/kubeadm/app/phases/kubelet`; and files of pods, which nobody archives.
+    /// kubernetes/kubernetes: `cmd/kubeadm/app/phases/kubelet`, plus pod files that must not be
+    /// archived.
     fn kubelet(&self) {
         self.files(&[
             "/var/lib/kubelet/config.yaml",
@@ -417,8 +421,8 @@ status: {{}}
         let _ = std::fs::create_dir_all(self.path("/var/lib/microshift/etcd/member"));
     }
 
-    /// Debian's package `etcd-server`: `etcd.service`, and its `/etc/default/etcd`, which has only comments at
-    /// first.
+    /// Debian's `etcd-server` package: `etcd.service` and `/etc/default/etcd`, which ships with
+    /// only comments.
     fn debian(&self) {
         let port = self.port;
         self.copy(&self.pki.ca, "/etc/etcd/tls/ca.crt");
@@ -457,7 +461,7 @@ DAEMON_ARGS=\"--trusted-ca-file /etc/etcd/tls/ca.crt --logger=zap\"
         );
     }
 
-    /// As in etcd's own documents: flags in the unit, and here in a drop-in.
+    /// Passes flags in the unit, as etcd's documentation does, but through a drop-in.
     fn own_unit(&self) {
         let port = self.port;
         self.copy(&self.pki.ca, "/opt/etcd/ca.crt");

@@ -1,4 +1,4 @@
-//! An object store on loopback.
+//! Runs an S3-compatible object store on loopback.
 
 use crate::http_server::{HttpServer, Request, answer};
 use crate::reserved_port::ReservedPort;
@@ -13,27 +13,26 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// A bucket with versions and locks.
+/// A bucket with versioning and object lock.
 pub const BUCKET: &str = "backups";
-/// A bucket without versions.
+/// An unversioned bucket.
 pub const PLAIN_BUCKET: &str = "plain";
 
-/// A store with the protocol of S3. It ends when this is dropped.
+/// A running S3 server, killed on drop.
 pub struct S3 {
     process: Child,
     /// Such as `127.0.0.1:40181`.
     pub address: String,
-    /// What is asked instead of the cloud's own services, which no test reaches for.
+    /// Stands in for STS and the metadata service, so that no test contacts the real ones.
     others: HttpServer,
-    /// Its files and its log.
     dir: PathBuf,
 }
 
 impl S3 {
-    /// Starts it with its files and its log in a folder. If the program is missing, skips the test and returns `None`.
+    /// Starts the store under `dir`. Skips the test and returns `None` if it is not installed.
     #[must_use]
     pub fn start(dir: &Path) -> Option<S3> {
-        // The test may have files of its own beside it.
+        // The test may keep its own files in `dir`.
         let dir = dir.join("object-store");
         std::fs::create_dir(&dir).unwrap();
         let port = ReservedPort::new();
@@ -65,13 +64,13 @@ impl S3 {
         Some(server)
     }
 
-    /// The directory in which it has its buckets.
+    /// Returns the directory that holds the buckets.
     #[must_use]
     pub fn files(&self) -> PathBuf {
         self.dir.join("files")
     }
 
-    /// Whether it lists its buckets. Some stores listen before they can.
+    /// Returns whether the store can list buckets. Some stores listen before they can.
     fn is_ready(&self) -> bool {
         let is_there = TcpStream::connect(&self.address).is_ok();
         is_there && {
@@ -80,7 +79,7 @@ impl S3 {
         }
     }
 
-    /// Does something as the administrator, and returns the whole answer.
+    /// Sends a request as the administrator, asserts success, and returns the raw response.
     pub fn administer(&self, what: &str, headers: &[(&str, &str)], body: &str) -> String {
         let headers = headers.iter().map(|(n, v)| (n.to_string(), v.to_string()));
         let headers = headers.collect();
@@ -90,12 +89,12 @@ impl S3 {
         answer
     }
 
-    /// Gives a user the rights of printed commands. Only MinIO has a client of its own for that.
+    /// Runs the `mc` commands that etcd-lifeboat prints to grant permissions. MinIO only.
     pub fn run_with_mc(&self, commands: &[String]) {
         store_programs::run_with_mc(&self.dir, commands);
     }
 
-    /// All versions of all objects in a bucket, as their names and versions.
+    /// Returns the key and version ID of every object version in a bucket.
     #[must_use]
     pub fn versions(&self, bucket: &str) -> Vec<(String, String)> {
         let listed = self.administer(&format!("GET /{bucket}?versions"), &[], "");
@@ -109,7 +108,8 @@ impl S3 {
         versions.map(Option::unwrap).collect()
     }
 
-    /// Removes all versions of all objects, as an administrator does it who may overrule locks. Returns how many the store refused to remove.
+    /// Tries to delete every object version with governance bypass. Returns how many deletions the
+    /// store refused.
     #[must_use]
     pub fn refuses_to_remove(&self) -> usize {
         let bypass = ("x-amz-bypass-governance-retention", "true");
@@ -123,7 +123,7 @@ impl S3 {
         refused.count()
     }
 
-    /// The settings of a client, by their environment variables. No client asks another server, whatever is wrong.
+    /// Returns the environment variables for a client. They confine it to loopback servers.
     #[must_use]
     pub fn settings(&self) -> Vec<(&'static str, String)> {
         self.settings_of(ADMINISTRATOR)
@@ -145,7 +145,7 @@ impl Drop for S3 {
     }
 }
 
-/// The addresses that a client of S3 may ask, all on loopback.
+/// Returns the region and endpoint variables for an S3 client, all on loopback.
 #[must_use]
 pub fn addresses(store: &str, others: &str) -> Vec<(&'static str, String)> {
     let others = format!("http://{others}");
@@ -157,14 +157,14 @@ pub fn addresses(store: &str, others: &str) -> Vec<(&'static str, String)> {
     ]
 }
 
-/// Asks a store the same as a request, with `what` in the place of its first line, and with a signature of the administrator.
+/// Forwards a request to a store with `what` as its request line, signed as the administrator.
 #[must_use]
 pub fn pass_on_as_administrator(address: &str, request: &mut Request, what: &str) -> Vec<u8> {
     let body = request.body();
     ask_as_administrator(address, what, &request.headers, &body)
 }
 
-/// What a new signature replaces, and what this client says itself.
+/// Headers that are replaced when a request is signed again.
 const OWN: [&str; 6] = [
     "authorization",
     "connection",
@@ -234,7 +234,7 @@ fn ask_as_administrator(
     );
     let mut stream = TcpStream::connect(address).unwrap();
     let mut answer = Vec::new();
-    // A store can refuse what it has not read to its end.
+    // A store can reject a request before reading all of it.
     let _ = stream.write_all(head.as_bytes());
     let _ = stream.write_all(body);
     let _ = stream.read_to_end(&mut answer);

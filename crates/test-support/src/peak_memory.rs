@@ -1,4 +1,4 @@
-//! The peak of a process's resident anonymous memory: the part that counts against a memory limit
+//! Measures the peak resident anonymous memory of a process, which counts against a memory limit
 //! and cannot be reclaimed.
 
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};

@@ -1,4 +1,4 @@
-//! Certificates for servers on loopback.
+//! Issues certificates for test servers on loopback.
 
 pub use rcgen::ExtendedKeyUsagePurpose;
 use rcgen::{
@@ -7,18 +7,14 @@ use rcgen::{
 };
 use std::path::{Path, PathBuf};
 
-/// A certificate authority, and certificates of a server and a client by it, as PEM files.
+/// The PEM files of a CA and of the server and client certificates that it signed.
 #[derive(Debug, Clone)]
 pub struct Pki {
-    /// The authority's certificate.
     pub ca: PathBuf,
     /// The server's certificate, for loopback and localhost.
     pub server_cert: PathBuf,
-    /// Private key of the server's certificate.
     pub server_key: PathBuf,
-    /// The client's certificate.
     pub client_cert: PathBuf,
-    /// Private key of the client's certificate.
     pub client_key: PathBuf,
 }
 
@@ -36,17 +32,15 @@ pub struct Subject<'s> {
 }
 
 impl CertificateAuthority {
-    /// The authority's own certificate, as PEM.
     pub fn pem(&self) -> String {
         self.0.pem()
     }
 
-    /// The authority's key, as PEM.
     pub fn key_pem(&self) -> String {
         self.0.key().serialize_pem()
     }
 
-    /// A certificate and its key, as PEM.
+    /// Returns a new certificate and its key as PEM.
     pub fn issue(&self, subject: Subject<'_>) -> (String, String) {
         let hosts: Vec<_> = subject.hosts.iter().map(ToString::to_string).collect();
         let mut params = CertificateParams::new(hosts).unwrap();
@@ -76,8 +70,8 @@ impl CertificateAuthority {
     }
 }
 
-/// A certificate of a server on loopback that signed itself and may sign others, as `openssl req -x509` makes it, and its key. It is valid until this year.
-/// As PEM.
+/// Returns a self-signed CA certificate for loopback, like that of `openssl req -x509`, and its key
+/// as PEM. It expires at the start of `until_year`.
 pub fn self_signed(until_year: i32, usage: ExtendedKeyUsagePurpose) -> (String, String) {
     let mut params = CertificateParams::new(vec!["127.0.0.1".to_string()]).unwrap();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -90,12 +84,12 @@ pub fn self_signed(until_year: i32, usage: ExtendedKeyUsagePurpose) -> (String, 
 }
 
 impl Pki {
-    /// Creates all files in a folder, with a new authority.
+    /// Writes all files to `dir`, signed by a new CA.
     pub fn create(dir: &Path) -> Pki {
         Pki::by(&CertificateAuthority::new(), dir)
     }
 
-    /// Creates all files in a folder, with certificates of this authority.
+    /// Writes all files to `dir`, signed by `ca`.
     pub fn by(ca: &CertificateAuthority, dir: &Path) -> Pki {
         let ca = &ca.0;
         let file = |name: &str, text: String| {

@@ -1,4 +1,4 @@
-//! A network namespace with only a loopback interface, so that a server can use its usual port.
+//! Creates network namespaces in which servers can use their standard ports.
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use std::io::{BufRead, BufReader};
@@ -6,7 +6,7 @@ use std::os::fd::AsFd;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-/// A separate network. The kernel removes it when no process is in it any more.
+/// A network namespace. The kernel removes it when its last process exits.
 #[derive(Debug)]
 pub struct PrivateNetwork {
     holder: Child,
@@ -19,7 +19,8 @@ impl PrivateNetwork {
         PrivateNetwork::create_with("true")
     }
 
-    /// Creates a network in which this machine has an address and a route, which lead nowhere: Kubernetes does not start without them.
+    /// Creates a network with an address and a default route that lead nowhere. Kubernetes does not
+    /// start without them.
     #[must_use]
     pub fn with_route() -> Option<PrivateNetwork> {
         PrivateNetwork::create_with(
@@ -28,7 +29,7 @@ impl PrivateNetwork {
         )
     }
 
-    /// Creates a network, and runs a command of a shell in it first.
+    /// Creates a network and runs a shell command in it.
     pub(crate) fn create_with(setup: &str) -> Option<PrivateNetwork> {
         let script = format!("ip link set lo up && {setup} && echo up && exec sleep infinity");
         let mut holder = Command::new("setpriv")
@@ -52,7 +53,7 @@ impl PrivateNetwork {
         (up.is_ok() && line == "up\n").then_some(network)
     }
 
-    /// Moves this thread into it, and all threads and processes that it starts from now on.
+    /// Moves the current thread, and everything it later spawns, into the network.
     pub fn enter(&self) {
         let path = format!("/proc/{}/ns/net", self.holder.id());
         let namespace = std::fs::File::open(path).unwrap();
@@ -60,7 +61,8 @@ impl PrivateNetwork {
         move_into_link_name_space(namespace.as_fd(), kind).unwrap();
     }
 
-    /// Connects it with the network of this thread. Both addresses have a prefix, such as `10.0.0.1/24`.
+    /// Links the network to the current thread's. Both addresses are in CIDR form, such as
+    /// `10.0.0.1/24`.
     pub fn connect(&self, here: &str, there: &str) {
         let pid = self.holder.id();
         let script = format!(
@@ -71,14 +73,14 @@ impl PrivateNetwork {
         assert!(status.unwrap().success(), "{script}");
     }
 
-    /// Gives this machine one more address there, with a prefix, such as `192.0.2.2/24`.
+    /// Adds an address in CIDR form, such as `192.0.2.2/24`.
     pub fn add_address(&self, address: &str) {
         let mut ip = self.command(Path::new("ip"));
         let status = ip.args(["address", "add", address, "dev", "eth0"]).status();
         assert!(status.unwrap().success(), "{address}");
     }
 
-    /// A command that runs in it.
+    /// Returns a command that runs in the network.
     #[must_use]
     pub fn command(&self, program: &Path) -> Command {
         let mut command = Command::new("nsenter");

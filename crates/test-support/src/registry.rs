@@ -1,39 +1,38 @@
-//! A registry of images as a company has one: with TLS, and with a password.
+//! Runs a private image registry with TLS and optional password authentication.
 
 use crate::pki::{CertificateAuthority, Subject};
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-/// Who may use it, with which password.
+/// The user name and password.
 pub const USER: (&str, &str) = ("reader", "of-the-tests");
-/// The same, as `htpasswd -B` writes it.
+/// The credentials as `htpasswd -B` writes them.
 const HTPASSWD: &str = "reader:$2a$05$jO2AhdK6gr4iOot60PyyhuYM/jSulPfC.R9x30hNSxEAjr7aRm/pq\n";
 
 /// Who may use a registry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Users {
-    /// Whoever reaches it.
     Everyone,
     /// Only [`USER`].
     WithPassword,
 }
 
-/// A running registry. It ends when this is dropped.
+/// A running registry, killed on drop.
 #[derive(Debug)]
 pub struct Registry {
     process: Child,
-    /// Address and port, as images name it.
+    /// The host and port, as used in image references.
     pub address: String,
     /// The certificate of the authority that clients must trust.
     pub ca: PathBuf,
-    /// The login that `REGISTRY_AUTH_FILE` and `DOCKER_CONFIG` name.
+    /// The credentials file for `REGISTRY_AUTH_FILE` and `DOCKER_CONFIG`.
     pub login: PathBuf,
 }
 
 impl Registry {
-    /// Starts it with its files in a folder, on this address and a port that the kernel assigns. `command` may run the program in another
-    /// network.
+    /// Starts a registry on a free port of `ip`, with its files in `dir`. `command` may run it in
+    /// another network.
     pub fn start(mut command: Command, ip: &str, dir: &Path, users: Users) -> Registry {
         let file = |name: &str, text: &str| {
             let path = dir.join(name);
@@ -80,7 +79,7 @@ impl Registry {
             })
             .next()
             .expect("the registry says where it listens");
-        // It waits when nobody reads what it says.
+        // The registry blocks unless its log is drained.
         std::thread::spawn(move || log.for_each(drop));
         Registry {
             process,
@@ -91,7 +90,7 @@ impl Registry {
     }
 }
 
-/// As `docker login` stores it.
+/// Returns the credentials in the format of `docker login`.
 fn login(address: &str) -> String {
     format!("{{\"auths\": {{\"{address}\": {{\"auth\": \"cmVhZGVyOm9mLXRoZS10ZXN0cw==\"}}}}}}")
 }

@@ -1,28 +1,28 @@
-//! What a test needs from the machine, and what happens if it is missing.
+//! Handles tests whose prerequisites are missing.
 //!
-//! Under `cargo xtask test` a test that can't run is skipped, and named at the end of the output. Under a
-//! bare `cargo test` nobody would see that, so there it fails and says how to get what is missing.
+//! Under `cargo xtask test`, such a test is skipped and listed at the end. Plain `cargo test` would
+//! hide the skip, so there the test fails and explains what to install.
 
 use std::io::Write;
 
-/// Environment variable: the file for the names of skipped tests, one per line. `cargo xtask test` sets it.
+/// Environment variable: the file that lists skipped tests. `cargo xtask test` sets it.
 pub const SKIPS_FILE: &str = "LIFEBOAT_TEST_SKIPS_FILE";
 
-/// Environment variable: the image for nodes with kubelets. `cargo xtask test --all` names the one that ships. Without it, the image has
-/// the program of the tests.
+/// Environment variable: the image for nodes with kubelets. `cargo xtask test --all` sets it to the
+/// release image. By default, the image contains the test build.
 pub const IMAGE: &str = "LIFEBOAT_TEST_IMAGE";
 
-/// Environment variable: how many times slower than usual this machine is, such as `10` for an emulated one.
+/// Environment variable: a factor for timeouts on a slow host, such as `10` under emulation.
 pub const SLOWNESS: &str = "LIFEBOAT_TEST_SLOWNESS";
 
-/// How long to wait here for what takes at most `usual` elsewhere.
+/// Scales a timeout by [`SLOWNESS`].
 #[must_use]
 pub fn patience(usual: std::time::Duration) -> std::time::Duration {
     let slowness = std::env::var(SLOWNESS).ok();
     usual * slowness.and_then(|times| times.parse().ok()).unwrap_or(1)
 }
 
-/// Skips the running test or fails it, as the module describes. The caller must return after this call.
+/// Skips or fails the current test, as described above. The caller must then return.
 pub fn skip(missing: &str) {
     let test = std::thread::current()
         .name()

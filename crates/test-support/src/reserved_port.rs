@@ -1,12 +1,12 @@
-//! Ports for servers that need a fixed port before they start.
+//! Reserves ports for servers that must know their port before they start.
 
 use std::net::Ipv4Addr;
 use tokio::net::TcpSocket;
 
-/// A port of loopback that the kernel assigned. No other process gets it while this value exists.
+/// A kernel-assigned loopback port that no other process is given while this value exists.
 ///
-/// A socket is bound to the port but does not listen. A server that sets SO_REUSEADDR, as all Go servers do, can listen on the port.
-/// Before that, connections are refused.
+/// A socket is bound to the port but does not listen. A server that sets SO_REUSEADDR, as all Go
+/// servers do, can listen on it. Until then, connections are refused.
 pub(crate) struct ReservedPort {
     number: u16,
     _socket: TcpSocket,

@@ -1,16 +1,16 @@
-//! A folder for the time of a test. If a killed test leaves its folder behind, the next test with the same prefix removes it.
+//! Provides temporary directories for tests, and cleans up those that killed tests leave behind.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tempfile::TempDir;
 
-/// The process that uses the folder holds a lock on this file. The kernel releases the lock when the process ends in any way.
+/// The owning process holds a lock on this file, which the kernel releases when the process exits.
 const LOCK: &str = ".in-use";
-/// A younger folder without a lock file is not removed: another process may be creating it.
+/// A younger directory without a lock file is kept, because another process may be creating it.
 const YOUNG: Duration = Duration::from_secs(60);
 
-/// A folder that is removed when this value is dropped.
+/// A directory that is removed on drop.
 #[derive(Debug)]
 pub struct ScratchDir {
     dir: TempDir,
@@ -18,12 +18,12 @@ pub struct ScratchDir {
 }
 
 impl ScratchDir {
-    /// Creates a folder in the temporary directory. Removes folders with this prefix that killed tests left behind.
+    /// Creates a temporary directory, after removing stale ones with the same prefix.
     #[must_use]
     pub fn create(prefix: &str) -> ScratchDir {
         clear_left(prefix);
         let dir = tempfile::Builder::new().prefix(prefix).tempdir().unwrap();
-        // The lock file gets its name after it is locked. Otherwise another thread could remove the folder before that.
+        // Lock the file before naming it. Otherwise another thread could remove the directory.
         let unnamed = dir.path().join(".new");
         let lock = File::create(&unnamed).unwrap();
         lock.lock().unwrap();
@@ -31,14 +31,13 @@ impl ScratchDir {
         ScratchDir { dir, _lock: lock }
     }
 
-    /// The path of the folder, which has a random name.
     #[must_use]
     pub fn path(&self) -> &Path {
         self.dir.path()
     }
 }
 
-/// Removes the folders with a prefix that no process uses any more, and returns their paths.
+/// Removes the unused directories with this prefix and returns their paths.
 pub fn clear_left(prefix: &str) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(std::env::temp_dir())
         .into_iter()
@@ -75,7 +74,7 @@ mod tests {
         let used = ScratchDir::create(&prefix);
         let left = ScratchDir::create(&prefix);
         let path = left.path().to_path_buf();
-        // As if its process had been killed: the folder is unlocked and still exists.
+        // Simulate a killed process: the directory is unlocked but still exists.
         let ScratchDir { dir, _lock } = left;
         drop(_lock);
         let kept = dir.keep();

@@ -1,20 +1,22 @@
-//! The object stores that tests can use: one that is always there, and two that `cargo xtask stores` takes in its place.
+//! Launches the S3 servers for tests: versitygw by default, or MinIO or SeaweedFS under `cargo
+//! xtask stores`.
 
 use crate::reserved_port::ReservedPort;
 use crate::tools::{VERSITYGW, require_tool};
 use std::path::Path;
 use std::process::Command;
 
-/// The administrator, and the password.
+/// The administrator's name and password.
 pub const ADMINISTRATOR: (&str, &str) = ("administrator", "sehr-geheim");
-/// A user without any rights, until a policy of a bucket gives some.
+/// A user with no permissions until a bucket policy grants some.
 pub const USER: (&str, &str) = ("node", "sehr-geheim");
 pub(crate) const REGION: &str = "us-east-1";
 
-/// Names another store than the usual one: `minio` or `seaweedfs`. Its programs are on the `PATH`.
+/// Environment variable: selects `minio` or `seaweedfs`, which must be in `PATH`.
 pub const OTHER_STORE: &str = "LIFEBOAT_TEST_STORE";
 
-/// A command that serves S3 at this port, with its files in an empty folder. `None` if the program is missing, and the test is skipped.
+/// Returns a command that serves S3 from an empty directory. Skips the test and returns `None` if
+/// the binary is missing.
 pub(crate) fn server(dir: &Path, port: &ReservedPort) -> Option<Command> {
     let port = port.number();
     let other = std::env::var(OTHER_STORE).unwrap_or_default();
@@ -32,7 +34,7 @@ pub fn is_used(store: &str) -> bool {
     std::env::var(OTHER_STORE).as_deref() == Ok(store)
 }
 
-/// Runs commands for the client of MinIO as a person does it who has filled in their names.
+/// Runs `mc` commands after filling in the `ALIAS` and `USER` placeholders.
 pub(crate) fn run_with_mc(dir: &Path, commands: &[String]) {
     for command in commands {
         let command = command.replace("ALIAS", "store").replace("USER", USER.0);
@@ -47,7 +49,7 @@ pub(crate) fn run_with_mc(dir: &Path, commands: &[String]) {
     }
 }
 
-/// Adds the user without rights, where only a running server takes one.
+/// Adds the unprivileged user to MinIO, which accepts users only once it is running.
 pub(crate) fn add_user(dir: &Path, address: &str) {
     if !is_used("minio") {
         return;

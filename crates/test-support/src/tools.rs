@@ -1,20 +1,17 @@
-//! Programs of others that tests use, beside etcd and Kubernetes. `cargo xtask kubernetes` gets them.
+//! Locates the third-party tools that tests use. `cargo xtask kubernetes` installs them.
 
 use std::path::PathBuf;
 
-/// The program that serves logs and commands for a kubelet.
+/// The server for a simulated kubelet's logs and exec.
 pub const STREAMS: &str = "kubelet-streams";
-/// The package manager.
 pub const HELM: &str = "helm";
-/// A provisioner of volumes on the disks of nodes.
 pub const PROVISIONER: &str = "local-path-provisioner";
-/// A registry of images.
 pub const REGISTRY: &str = "docker-registry";
-/// What checks the manifest of a kubectl plugin.
+/// The validator for kubectl plugin manifests.
 pub const KREW: &str = "validate-krew-manifest";
-/// What checks a bundle for OperatorHub.
+/// The validator for OperatorHub bundles.
 pub const OPERATORHUB: &str = "operator-verify";
-/// An object store with the protocol of S3, which has versions and locks.
+/// An S3 server with versioning and object lock.
 pub const VERSITYGW: &str = "versitygw";
 /// The CRDs of the Prometheus operator that our manifests use.
 pub const MONITORING_CRDS: &str = "prometheus-operator.yaml";

@@ -1,4 +1,4 @@
-//! How single keys have changed, out of the change log.
+//! Reads the changes to individual keys from the change log.
 
 use super::error::PastError;
 use super::key_set::{KeySet, KeySetBuilder};
@@ -15,38 +15,37 @@ use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::ControlFlow;
 
-/// One change of a key.
+/// One change to a key.
 #[derive(Debug, Clone, Copy)]
 pub struct Change<'c> {
     pub key: &'c [u8],
-    /// Counts the lives of the cluster in the log. Revisions of different lives have nothing to do with each other.
+    /// The index of the log span. Revisions of different incarnations are unrelated.
     pub life: usize,
     pub revision: i64,
-    /// Whether it is from before the time that was asked for: the state at its beginning.
+    /// Whether the change predates the requested range and so gives its initial state.
     pub is_before: bool,
     /// `None` for a deletion, and for a value that is too long for the log.
     pub value: Option<&'c [u8]>,
     pub is_deletion: bool,
-    /// When it was made.
     pub at: Option<Timestamp>,
-    /// Whether the object itself says so. Otherwise the change was made in the minutes before.
+    /// Whether `at` is exact. Otherwise the change happened up to a few minutes earlier.
     pub is_exact: bool,
-    /// Counts the changes since the key was created, from 1. 0 for a deletion.
+    /// The key's etcd version, starting at 1. It is 0 for a deletion.
     pub version: i64,
     /// The lease that the key is attached to, or 0.
     pub lease: i64,
 }
 
-/// What the log knows about one life of the cluster.
+/// A span of the change log within one incarnation of the cluster.
 pub(super) struct Part {
     life: Life,
-    /// Its number in the timeline, and what is known of it.
+    /// The index of the incarnation in the timeline, and its details.
     of: (usize, Option<timeline::Life>),
     history: History<'static>,
 }
 
 impl Part {
-    /// How many changes there were in a minute around a revision.
+    /// Returns the number of revisions per minute around `revision`.
     pub(super) fn in_a_minute(&self, revision: i64) -> i64 {
         let Some(until) = self.history.time_of(revision).until else {
             return 0;
@@ -59,7 +58,7 @@ impl Part {
         (until.revision - after.revision).saturating_mul(60) / seconds
     }
 
-    /// The last revision that is known to be from this time or before.
+    /// Returns the last revision known to be at or before `time`.
     fn revision_at(&self, time: Timestamp) -> i64 {
         let mark = self.history.revisions_at(time).after;
         mark.map_or(0, |mark: Mark| mark.revision)
@@ -71,26 +70,24 @@ impl Part {
     }
 }
 
-/// The changes of keys, as long as the log reaches: also those of earlier lives of the cluster.
+/// All changes in the change log, including those of earlier incarnations.
 pub struct Changes {
-    /// In their order.
+    /// Oldest first.
     parts: Vec<Part>,
     timeline: Timeline,
     scratch: ScratchDir,
 }
 
-/// Where changes are missing.
+/// A period for which changes are missing.
 #[derive(Debug, Clone)]
 pub struct Gap {
     pub from: Timestamp,
     pub to: Timestamp,
-    /// The life that ended here, if another one began.
+    /// The incarnation that ended here, if a new one began.
     pub ended: Option<timeline::Life>,
 }
 
 impl Changes {
-    /// # Errors
-    /// The change log cannot be read.
     pub fn of(repository: &Repository) -> Result<Self, PastError> {
         let timeline = Timeline::of(repository, &repository.entries()?)?;
         let lives: BTreeMap<_, _> = timeline.lives().into_iter().collect();
@@ -108,13 +105,13 @@ impl Changes {
         })
     }
 
-    /// Where to put results that do not fit in memory.
+    /// Returns the directory for results that do not fit in memory.
     #[must_use]
     pub fn scratch(&self) -> &ScratchDir {
         &self.scratch
     }
 
-    /// From when to when changes are known. `None` if there is no log.
+    /// Returns the time range that the log covers, or `None` if there is no log.
     #[must_use]
     pub fn reach(&self) -> Option<(Timestamp, Timestamp)> {
         let (since, _) = self.parts.first()?.reach()?;
@@ -122,7 +119,8 @@ impl Changes {
         Some((since, until))
     }
 
-    /// Only those of the life that the cluster had at a time. States of different lives cannot be compared by their changes.
+    /// Keeps only the incarnation that was running at `time`. Changes cannot be used to compare
+    /// states across incarnations.
     #[must_use]
     pub fn of_life_at(mut self, time: Timestamp) -> Self {
         let began = |part: &&Part| part.reach().is_some_and(|(since, _)| since <= time);
@@ -133,7 +131,7 @@ impl Changes {
         self
     }
 
-    /// Where changes are missing, or another life began.
+    /// Returns the periods in which changes are missing or a new incarnation began.
     #[must_use]
     pub fn gaps(&self) -> Vec<Gap> {
         let names = |part: &'_ Part| part.history.segments().to_vec();
@@ -159,11 +157,9 @@ impl Changes {
         within.chain(between).collect()
     }
 
-    /// Passes the changes of all keys that begin with `prefix`, life by life, ordered by key and then by revision: of each key the newest one before
-    /// `since`, and all later ones before `until`.
+    /// Visits the changes to keys under `prefix`, ordered by incarnation, key and revision.
     ///
-    /// # Errors
-    /// The log is damaged.
+    /// For each key, these are the last change before `since` and all later ones up to `until`.
     pub fn each(
         &self,
         prefix: &[u8],
@@ -206,7 +202,7 @@ impl Changes {
         Ok(())
     }
 
-    /// The last revision of a part from this time or before, as exactly as `get` knows it.
+    /// Returns a span's last revision at or before `time`, as precisely as `get` resolves it.
     fn revision_at(&self, part: &Part, time: Timestamp, prefix: &[u8]) -> Result<i64, PastError> {
         let read = part.revision_at(time);
         Ok(match self.timeline.at(time, &[prefix.to_vec()])? {
@@ -217,7 +213,8 @@ impl Changes {
         })
     }
 
-    /// The changes that a part of the log has from the time before it: etcd was restored with them, and earlier parts have them, too.
+    /// Returns the changes that a span repeats from earlier spans because etcd was restored with
+    /// them.
     fn begun_with(&self, index: usize, prefix: &[u8]) -> Result<KeySet, PastError> {
         let mut found = KeySetBuilder::new(&self.scratch);
         let (earlier, later) = self.parts.split_at(index);
@@ -232,14 +229,13 @@ impl Changes {
         Ok(found.finish()?)
     }
 
-    /// The parts of the log, the newest one first.
     pub(super) fn newest_first(&self) -> impl Iterator<Item = &Part> {
         self.parts.iter().rev()
     }
 }
 
-/// Tells changes apart, whatever life they are of. Identities sort by key and then by revision, as
-/// a part passes its changes.
+/// Returns an identity for a change that is the same in every incarnation. Identities sort by key
+/// and then by revision, the order in which a span visits its changes.
 fn identity(change: &Change<'_>) -> Vec<u8> {
     let mut identity = Vec::with_capacity(change.key.len() + 18);
     // Zero bytes are escaped, so that the terminator sorts before every longer key.
@@ -251,8 +247,8 @@ fn identity(change: &Change<'_>) -> Vec<u8> {
     }
     identity.extend([0, 0]);
     identity.extend(change.revision.to_be_bytes());
-    // etcd refuses a transaction that changes a key twice, so the digest never decides the order
-    // within a part.
+    // etcd rejects a transaction that changes a key twice, so the digest never decides the order
+    // within a span.
     let mut hasher = DefaultHasher::new();
     change.value.hash(&mut hasher);
     identity.extend(hasher.finish().to_be_bytes());
@@ -260,7 +256,7 @@ fn identity(change: &Change<'_>) -> Vec<u8> {
 }
 
 impl Part {
-    /// Between which revisions are the changes that etcd already had when this part was begun.
+    /// Returns the range of revisions that etcd already had when this span began.
     fn begun_with(&self) -> Option<(i64, i64)> {
         let first = self.history.segments().first()?;
         let read = self.history.revisions_at(first.since).until?;
@@ -273,7 +269,7 @@ impl Part {
         (after, to): (i64, i64),
         each: &mut dyn FnMut(Change<'_>) -> ControlFlow<()>,
     ) -> Result<(), PastError> {
-        // Some changes leave the times in an object as they were, such as those of the replicas alone.
+        // Some changes, such as scaling, do not update the timestamps in an object.
         let mut last: Option<(Vec<u8>, Option<Timestamp>)> = None;
         self.history.versions(prefix, after, to, &mut |version| {
             let record = version.record;
@@ -282,7 +278,7 @@ impl Part {
             let in_value = value.and_then(written_at);
             let before = last.replace((record.key.to_vec(), in_value));
             let is_stale = before.is_some_and(|(key, at)| key == record.key && at >= in_value);
-            // A deletion that waits for finalizers is written without a new time, too.
+            // Marking an object as terminating does not update its write time either.
             let is_marked = value.is_some_and(is_terminating);
             let written = in_value.filter(|_| !is_stale && !is_marked);
             let written = written.or(around.second());
@@ -302,7 +298,6 @@ impl Part {
         Ok(())
     }
 
-    /// A revision of this part of the log.
     pub(super) fn when(&self, revision: i64) -> When {
         let life = self.life;
         When::Logged { life, revision }

@@ -1,4 +1,4 @@
-//! The moment before something was deleted.
+//! Finds the point in time just before keys were deleted.
 
 use super::changes::{Change, Changes, Part};
 use super::error::PastError;
@@ -10,58 +10,60 @@ use jiff::{SignedDuration, Timestamp};
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
 
-/// Deletions that follow each other in so short a time, and after so few other changes, are one mistake.
+/// Deletions belong to one incident if they are at most this far apart, with few other changes
+/// between them.
 const TOGETHER: SignedDuration = SignedDuration::from_secs(60);
 const CHANGES_BETWEEN: i64 = 100;
-/// How many deletions of one key can belong to a mistake: somebody may have made it again, and deleted it again.
+/// How many deletions of one key can belong to an incident. A key may be recreated and deleted
+/// again.
 const MAX_OF_A_KEY: usize = 16;
 
-/// The last deletion of a key in a part of the log.
+/// A deletion of a key within a span of the log.
 #[derive(Debug, Clone, Copy)]
 struct Deletion {
-    /// The revision before it.
+    /// The revision before the deletion began.
     before: i64,
     at: Option<Timestamp>,
-    /// The revision at which it was gone: with finalizers, later.
+    /// The revision at which the key was gone, which finalizers can delay.
     ended: i64,
-    /// Whether the key does not exist since.
+    /// Whether the key has not been recreated since.
     is_gone: bool,
 }
 
-/// The last deletion of a key.
 #[derive(Debug, Clone, Copy)]
 pub struct LastDeletion {
-    /// The moment before it.
+    /// The point just before the deletion began.
     pub before: When,
-    /// The moment at which it was complete.
+    /// The point at which the deletion was complete.
     pub ended: When,
-    /// Whether the key does not exist since.
+    /// Whether the key has not been recreated since.
     pub is_gone: bool,
 }
 
-/// Whether the deletion of a key can be a mistake.
+/// Whether the deletion of a key may have been accidental.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Counts {
     No,
-    /// Only together with others: programs delete such objects, too.
+    /// Only together with other deletions, because tools also delete such objects routinely.
     Beside,
     Yes,
 }
 
-/// Which keys count: the key, and the last value before its deletion.
+/// Classifies a deletion, given the key and its last value.
 pub type Selects<'s> = &'s dyn Fn(&[u8], &[u8]) -> Counts;
 
-/// What is known of a key. An object with finalizers is first marked as deleted, and then emptied: that counts.
+/// Tracks the changes to one key. With finalizers, a deletion begins when the object is marked as
+/// terminating.
 #[derive(Default)]
 struct Seen {
     key: Vec<u8>,
-    /// The last one that was not marked as deleted. `None` if it is not in the log.
+    /// The last value that was not terminating. `None` if it is not in the log.
     value: Option<Vec<u8>>,
     revision: i64,
     version: i64,
     lease: i64,
     deletion: Option<Deletion>,
-    /// Before the last one.
+    /// The deletions before the last one.
     earlier: VecDeque<Deletion>,
     was_terminating: bool,
 }
@@ -108,7 +110,7 @@ fn is_together(one: Option<Timestamp>, other: Option<Timestamp>) -> bool {
     apart.is_some_and(|apart| apart <= TOGETHER)
 }
 
-/// A sort key of the revision before a deletion, its time, and whether it counts on its own.
+/// Encodes a deletion, and whether it counts on its own, as a key that sorts newest first.
 fn newest_first(deletion: &Deletion, is_sure: bool) -> Vec<u8> {
     let at = deletion.at.map_or(i64::MIN, Timestamp::as_microsecond);
     [deletion.before, at, is_sure.into()]
@@ -151,20 +153,16 @@ fn each_deletion(
 }
 
 impl Changes {
-    /// The last deletion of a key.
-    ///
-    /// # Errors
-    /// The log is damaged.
     pub fn last_deletion(&self, key: &[u8]) -> Result<Option<LastDeletion>, PastError> {
         for (place, part) in self.newest_first().enumerate() {
             let mut found = None;
             each_deletion(part, key, &mut |one, deletion| {
-                // The first key with this prefix is the key itself, or it was not changed.
+                // The first key with this prefix is the key itself, unless it never changed.
                 found = (one.key == key).then_some(deletion);
                 ControlFlow::Break(())
             })?;
             if let Some(deletion) = found {
-                // A restore since then has undone it, or it is unknown.
+                // For an older span, a later etcd restore may have undone the deletion.
                 let is_gone = deletion.is_gone && place == 0;
                 return Ok(Some(LastDeletion {
                     before: part.when(deletion.before),
@@ -176,11 +174,8 @@ impl Changes {
         Ok(None)
     }
 
-    /// Passes keys that were deleted after this moment and do not exist since, each as it was just before its own deletion. Those that did not change between
-    /// are left out.
-    ///
-    /// # Errors
-    /// The log is damaged.
+    /// Visits the keys that changed after `when` and were then deleted for good, each as it was
+    /// just before its own deletion.
     pub fn deleted_since(
         &self,
         when: When,
@@ -211,10 +206,8 @@ impl Changes {
         Ok(())
     }
 
-    /// The moment before the last deletions among some keys: of those that do not exist since, or also of the others.
-    ///
-    /// # Errors
-    /// The log is damaged.
+    /// Returns the point just before the latest burst of deletions under `prefixes`. Keys that have
+    /// been recreated count only with `also_back`.
     pub fn before_last_deletions(
         &self,
         prefixes: &[Vec<u8>],
@@ -247,7 +240,7 @@ impl Changes {
                     found = is_sure.then_some((before, at));
                     continue;
                 };
-                // A large cluster writes more in this time.
+                // A busy cluster has more unrelated writes between the deletions.
                 let between = first - before;
                 let is_far = between > CHANGES_BETWEEN && between > part.in_a_minute(first);
                 if !is_together(at, since) || is_far {

@@ -1,3 +1,5 @@
+//! Defines the errors from reconstructing past state.
+
 use change_log::InSegment;
 use change_log::key_index::PlacesError;
 use etcd_file::keyspace::KeyspaceError;
@@ -8,7 +10,6 @@ use repository::timeline::TimelineError;
 use restore::RestoreError;
 use std::path::PathBuf;
 
-/// Why the state of a moment is unknown.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum PastError {

@@ -1,10 +1,10 @@
-//! A set of any size, in temporary files, for lookups in ascending order.
+//! Stores a set of any size in temporary files, for lookups in ascending order.
 
 use etcd_file::ScratchSource;
 use etcd_file::sorter::{Sorted, Sorter};
 use std::io;
 
-/// Collects the members in any order. An error is kept for the end, because members come from
+/// Collects members in any order. Errors are deferred to `finish`, because members come from
 /// callbacks that cannot fail.
 pub struct KeySetBuilder<'s>(io::Result<Sorter<'s>>);
 
@@ -22,8 +22,6 @@ impl<'s> KeySetBuilder<'s> {
         }
     }
 
-    /// # Errors
-    /// A temporary file cannot be written or read.
     pub fn finish(self) -> io::Result<KeySet> {
         let mut set = KeySet {
             sorted: self.0?.finish()?,
@@ -36,15 +34,12 @@ impl<'s> KeySetBuilder<'s> {
 
 pub struct KeySet {
     sorted: Sorted,
-    /// The smallest member that has not been passed.
+    /// The smallest member that has not been skipped.
     next: Option<Vec<u8>>,
 }
 
 impl KeySet {
-    /// `key` must not be less than the key of the previous call.
-    ///
-    /// # Errors
-    /// A temporary file cannot be read.
+    /// Returns whether `key` is a member. Keys must be looked up in ascending order.
     pub fn contains(&mut self, key: &[u8]) -> io::Result<bool> {
         while self.next.as_deref().is_some_and(|next| next < key) {
             self.advance()?;

@@ -1,12 +1,13 @@
-//! What the cluster had stored at a moment: out of the backups on this disk and the change log beside them.
+//! Reconstructs the keyspace at a point in time from the local backups and the change log.
 //!
-//! - `moment`: which revision a time has, and which backup is read for it.
-//! - `state`: the keys at that revision.
-//! - `changes`: what has changed since. `deletions`: the moment before something was deleted.
-//! - `key_set`: sets that can be larger than memory.
+//! A backup record whose revision is not after that point has not changed since. A later backup
+//! therefore supplies the unchanged keys, and the change log supplies the rest.
 //!
-//! A record in a backup whose revision is not after the moment has not changed since then. So a backup that is newer than the moment answers for all that
-//! stayed as it was, and the change log for all that has changed.
+//! - `sources`: resolves a point in time and chooses the backup and log segments to read.
+//! - `view`: reads the keys at that point.
+//! - `changes`: lists the changes to keys.
+//! - `deletions`: finds the point just before a deletion.
+//! - `key_set`: stores sets that may not fit in memory.
 
 mod changes;
 mod deletions;

@@ -1,4 +1,4 @@
-//! Which backup and which part of the change log know the state of a moment.
+//! Chooses the backup and the change log segments that hold the state at a point in time.
 
 use super::error::PastError;
 use change_log::{Life, SegmentName, known_to};
@@ -7,27 +7,28 @@ use repository::timeline::at_time::AtTime;
 use repository::timeline::{KnownBackup, Moment, Timeline, Unrecorded};
 use std::path::Path;
 
-/// The moment that a person asks for.
+/// The point in time that the user asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum When {
-    /// As new as it is known.
+    /// The latest known state.
     Newest,
     Time(Timestamp),
-    /// Of the running life.
+    /// A revision of the current incarnation.
     Revision(i64),
-    /// Of a life that the change log counts so.
+    /// A revision of an incarnation as the change log identifies it.
     Logged {
         life: Life,
         revision: i64,
     },
 }
 
-/// Which keys the question is about.
+/// The keys that a query reads.
 #[derive(Debug, Clone, Copy)]
 pub enum About<'a> {
-    /// One key. The newest backup is read, because the change log knows the places of the keys in it.
+    /// One key. The newest backup is read, because the change log's key index points into it.
     Key(&'a [u8]),
-    /// All keys that begin with one of these. Reading them is quicker if few changes are between the backup and the moment.
+    /// All keys under these prefixes. Reading is faster the closer the backup is to the requested
+    /// point.
     Prefixes(&'a [Vec<u8>]),
 }
 
@@ -47,15 +48,14 @@ impl About<'_> {
     }
 }
 
-/// What is read for a moment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Sources {
     pub(super) backup: KnownBackup,
-    /// In their order, of one life as the log counts them.
+    /// Ordered segments from a single incarnation in the log.
     pub(super) segments: Vec<SegmentName>,
 }
 
-/// The requested state, or the last known one before it together with the reason.
+/// Resolves `when` to the requested state, or to the last known one before it and the reason.
 pub(super) fn moment(
     timeline: &Timeline,
     when: When,
@@ -70,7 +70,7 @@ pub(super) fn moment(
         When::Time(time) => {
             let key = about.key();
             match timeline.at(time, about.prefixes(&key))? {
-                // The newest state is the answer. A command warns separately if the log is behind.
+                // Use the newest state. Commands warn separately if the log is behind.
                 AtTime::Is(moment) | AtTime::After(moment, Unrecorded::NotYet) => {
                     Ok((moment, None))
                 }
@@ -97,11 +97,12 @@ pub(super) fn moment(
     }
 }
 
-/// Which backup and which segments know the state at a moment. `None` if no backup of its life is left.
+/// Chooses the backup and segments to read. Returns `None` if no backup of that incarnation is
+/// left.
 pub(super) fn sources(timeline: &Timeline, moment: &Moment, about: About<'_>) -> Option<Sources> {
     let revision = moment.revision;
     let logged = timeline.logged(moment.life);
-    // Where a change is missing between a backup and the moment, the backup does not know what was deleted meanwhile.
+    // If the log has a gap between a backup and the requested point, deletions are unknown.
     let is_whole = |backup: &&KnownBackup| {
         let (low, high) = backup.between(revision);
         low == high || logged.iter().any(|names| known_to(names, low) >= high)

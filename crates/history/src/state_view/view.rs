@@ -1,4 +1,4 @@
-//! The keys and values at a moment.
+//! Reads keys and values at a point in time.
 
 use super::error::PastError;
 use crate::state_view::sources::{About, Sources, When, moment, sources};
@@ -20,18 +20,19 @@ use std::ffi::OsString;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
-/// The state of the cluster at a moment.
+/// The state of the cluster at a point in time.
 pub struct Past {
-    /// All changes up to and with this revision are in it.
+    /// The state includes all changes up to and including this revision.
     pub revision: i64,
-    /// The last time at which the cluster is known to have been in this state. `None` for a snapshot of another tool.
+    /// The last time at which the cluster is known to have been in this state. `None` for a
+    /// snapshot from another tool.
     pub at: Option<Timestamp>,
-    /// Which life it was, if it is not the running one.
+    /// The incarnation, unless it is the current one.
     pub life: Option<Life>,
-    /// Why this is an earlier state than the requested one, if it may be.
+    /// Why this state may be earlier than the requested one.
     pub unrecorded: Option<Unrecorded>,
     source: Source,
-    /// The revision of the backup that is read. If it is that of the moment, the backup alone knows everything.
+    /// The revision of the backup that is read. If it equals `revision`, the log is not needed.
     backup_revision: i64,
     history: History<'static>,
     /// See [`Unsure::missing`].
@@ -40,32 +41,32 @@ pub struct Past {
     scratch_dir: PathBuf,
 }
 
-/// A key that existed.
+/// A key and its value at a point in time.
 #[derive(Debug, Clone, Copy)]
 pub struct Found<'f> {
     pub key: &'f [u8],
     /// The revision of its last change.
     pub revision: i64,
     pub value: &'f [u8],
-    /// How often it had been changed.
+    /// The key's etcd version.
     pub version: i64,
     /// The lease that it was attached to, or 0.
     pub lease: i64,
 }
 
-/// What is not known for sure.
+/// The parts of a result that could not be determined.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Unsure {
-    /// Keys whose state is unknown, because changes are missing from the log. Only the first ones.
+    /// The first few keys whose state is unknown because changes are missing from the log.
     pub unknown: Vec<Vec<u8>>,
     pub unknown_count: u64,
-    /// Changes of keys that begin with one of these are missing between the moment and the backup that was read. So keys can be missing that were deleted
-    /// meanwhile, and others can be older than they were then.
+    /// Prefixes whose changes are missing between the requested point and the backup. Keys under
+    /// them may be absent or outdated.
     pub missing: Vec<String>,
 }
 
 const NAMED: usize = 10;
-/// How often to list the backups for one answer.
+/// How often to try opening a view while the set of backups changes.
 const LISTS: u32 = 10;
 
 impl Unsure {
@@ -82,11 +83,11 @@ fn names(root: &Path) -> BTreeSet<OsString> {
     entries.map(|entry| entry.file_name()).collect()
 }
 
-/// Changes that are missing between two revisions.
+/// Changes that the log lacks between two revisions.
 struct Missing {
-    /// What their keys begin with.
+    /// The affected key prefixes.
     of: Vec<String>,
-    /// Whether the log has no key that is asked for.
+    /// Whether the log omits all requested keys.
     has_nothing: bool,
 }
 
@@ -103,7 +104,7 @@ fn missing(history: &History<'_>, (low, high): (i64, i64), asked: &[Vec<u8>]) ->
             has_nothing,
         };
     }
-    // Who asks for everything does not ask for what is of no use later.
+    // A broad query does not cover prefixes whose old changes are dropped on purpose.
     let is_asked = |prefix: &str| {
         asked.iter().any(|asked| {
             asked.starts_with(prefix.as_bytes())
@@ -117,11 +118,11 @@ fn missing(history: &History<'_>, (low, high): (i64, i64), asked: &[Vec<u8>]) ->
     }
 }
 
-/// What happens to a key that has no state in the log.
+/// What the change log says about a key.
 enum InLog {
     Put(Vec<u8>),
     Absent,
-    /// The backup knows.
+    /// The backup must be consulted.
     AskBackup,
 }
 
@@ -139,15 +140,12 @@ impl From<State> for InLog {
 }
 
 impl Past {
-    /// Opens what knows the state at a moment.
-    ///
-    /// # Errors
-    /// Nothing on this disk knows it.
+    /// Opens the backup and the log segments that hold the state at `when`.
     pub fn open(repository: &Repository, when: When, about: About<'_>) -> Result<Self, PastError> {
         for _ in 1..LISTS {
             let listed = names(repository.root());
             match Self::open_listed(repository, when, about) {
-                // Retention can have removed a backup before it was read.
+                // Retention may have removed a backup before it was read.
                 Err(_) if names(repository.root()) != listed => {}
                 opened => return opened,
             }
@@ -169,11 +167,11 @@ impl Past {
         let (mut revision, mut at) = (moment.revision, moment.at);
         let mut missing = missing(&history, backup.between(revision), about.prefixes(&key));
         if backup.revision < revision && missing.has_nothing {
-            // The backup has the last state that is known.
+            // The backup has the last known state.
             (revision, at) = (backup.revision, backup.at);
             missing.of.clear();
         }
-        // The table of keys knows one life.
+        // The key index covers only one incarnation.
         let places = timeline.log.places();
         let logged = timeline.logged(moment.life);
         let places = places.filter(|places| {
@@ -194,10 +192,7 @@ impl Past {
         })
     }
 
-    /// Opens a backup directory or the snapshot of any tool, without the change log.
-    ///
-    /// # Errors
-    /// It cannot be read.
+    /// Opens a backup directory or a snapshot from any tool, without the change log.
     pub fn of_snapshot(path: &Path) -> Result<Self, PastError> {
         let source = Source::open(path)?;
         let record = source.record.as_ref();
@@ -216,7 +211,7 @@ impl Past {
         })
     }
 
-    /// The snapshot that is read. What is beside it in the backup belongs to the same time.
+    /// Returns the snapshot that is read. The other files in its backup are from the same time.
     #[must_use]
     pub fn source(&self) -> &Source {
         &self.source
@@ -229,11 +224,9 @@ impl Past {
         }
     }
 
-    /// Passes the keys that begin with one of `prefixes` and that `is_wanted` wants, in their order. The prefixes are in their order, too, and none begins with
-    /// another.
+    /// Visits, in order, the keys under `prefixes` that `is_wanted` accepts.
     ///
-    /// # Errors
-    /// The backup or the log cannot be read.
+    /// `prefixes` must be sorted, and none may start with another.
     pub fn each(
         &self,
         prefixes: &[Vec<u8>],
@@ -287,10 +280,7 @@ impl Past {
         Ok(merge.unsure)
     }
 
-    /// The value of one key, without a pass over the backup if the change log knows its place.
-    ///
-    /// # Errors
-    /// The backup or the log cannot be read.
+    /// Visits one key, without scanning the backup if the key index has its location.
     pub fn one(
         &self,
         key: &[u8],
@@ -306,7 +296,7 @@ impl Past {
             InLog::Absent => return Ok(Unsure::default()),
             InLog::AskBackup => {}
         }
-        // The places are those of the last changes of all keys.
+        // The key index records only the last change to each key.
         let places = self.places.as_ref();
         let places =
             places.filter(|one| one.up_to().main() >= self.revision.max(self.backup_revision));
@@ -348,7 +338,7 @@ fn is_of(stored: &[u8], key: &[u8]) -> bool {
     Record::of(at_start, false, stored).is_some_and(|record| record.key == key)
 }
 
-/// Passes a record as etcd stored it.
+/// Decodes a stored etcd record and passes it to `each`.
 fn pass(stored: &[u8], each: &mut dyn FnMut(Found<'_>) -> ControlFlow<()>) -> ControlFlow<()> {
     let at_start = Revision { main: 0, sub: 0 };
     let Some(record) = Record::of(at_start, false, stored) else {
@@ -364,14 +354,14 @@ fn pass(stored: &[u8], each: &mut dyn FnMut(Found<'_>) -> ControlFlow<()>) -> Co
     })
 }
 
-/// Goes through the keys of the backup and those of the log at once.
+/// Merges the sorted keys of the backup with those of the log.
 struct Merge<'m, 'b, 'f> {
     keys: LiveKeys<'m>,
-    /// The next key of the backup.
+    /// The next key in the backup.
     next: Option<KeyState>,
     records: RecordsByRevision<'b, 'f>,
     revision: i64,
-    /// Whether the backup is of the moment itself.
+    /// Whether the backup is at exactly the requested revision.
     is_exact: bool,
     unsure: Unsure,
     each: &'m mut dyn FnMut(Found<'_>) -> ControlFlow<()>,
@@ -384,7 +374,7 @@ impl Merge<'_, '_, '_> {
         Ok(())
     }
 
-    /// Passes the keys of the backup that come before a key of the log, and then that key.
+    /// Emits the backup's keys that sort before `key`, and then `key` itself.
     fn take(&mut self, key: &[u8], state: InLog) -> Result<ControlFlow<()>, KeyspaceError> {
         while self
             .next
@@ -415,7 +405,7 @@ impl Merge<'_, '_, '_> {
         })
     }
 
-    /// Passes the next key of the backup, if it had not changed since the moment.
+    /// Emits the backup's next key, unless it changed after the requested revision.
     fn pass_next(&mut self) -> Result<(), KeyspaceError> {
         if let Some(next) = self.next.take()
             && !self.is_ended
@@ -427,7 +417,7 @@ impl Merge<'_, '_, '_> {
             match stored {
                 Some(stored) => self.is_ended = pass(&stored, self.each).is_break(),
                 None if next.create_revision <= self.revision => self.unsure.add(&next.key),
-                // It was created later.
+                // The key was created later.
                 None => {}
             }
         }

@@ -1,4 +1,4 @@
-//! The plan: what is created, changed or left out, and in which order.
+//! Builds the restore plan, deciding for each object whether to create, change or skip it.
 
 use super::advice::{included, new_token, objects_of_crd, objects_of_namespace, paused};
 use super::existing::{CHANGED_BY, Overwriting};
@@ -18,14 +18,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Plan {
-    /// In the order in which they are made.
+    /// Items in the order in which they are applied.
     pub items: Vec<Item>,
-    /// How objects that exist get their old content.
     pub overwriting: Overwriting,
 }
 
-/// Plans how objects come back. `past` are the objects of that moment, with the PersistentVolumes of their claims. `live` has those of them that exist now, all
-/// PersistentVolumes, and the autoscalers of their namespaces.
+/// Plans the restore of `past`, the objects at the restore point plus the PersistentVolumes of
+/// their claims.
+///
+/// `live` holds those of them that currently exist, all PersistentVolumes, and the autoscalers in
+/// their namespaces.
 #[must_use]
 pub fn plan(past: Vec<Value>, live: &BTreeMap<Id, Value>, wishes: &Wishes) -> Plan {
     let (volumes, mut past): (Vec<_>, Vec<_>) = past
@@ -198,7 +200,7 @@ pub fn plan(past: Vec<Value>, live: &BTreeMap<Id, Value>, wishes: &Wishes) -> Pl
     plan
 }
 
-/// What becomes of the volume of each claim.
+/// Decides what happens to the volume of each claim.
 fn fates(
     past: &[Value],
     live: &BTreeMap<Id, Value>,
@@ -210,7 +212,7 @@ fn fates(
     let fate = |(id, claim): (Id, &Value)| {
         let now = live.get(&id);
         let fate = match volumes.of(claim, now) {
-            // A disk that can still be saved is never given up.
+            // `--include` never gives up a disk that can still be saved.
             Volume::Waits {
                 endangered: None, ..
             } if now.is_none() && wishes.includes(&id) => {
@@ -223,7 +225,7 @@ fn fates(
     claims.map(fate).collect()
 }
 
-/// Whoever runs something that lasts.
+/// Returns the owners of long-running workloads and Services.
 fn owners_of_workloads(past: &[Value]) -> BTreeSet<Id> {
     let lasts = |id: &Id| {
         let kinds = [
@@ -248,7 +250,7 @@ fn owners_of_workloads(past: &[Value]) -> BTreeSet<Id> {
     owners.collect()
 }
 
-/// Stops a workload whose data is not there, and what would start it.
+/// Pauses a workload whose data is missing, and any autoscalers that would start it.
 fn start_later(
     item: &mut Item,
     held: &Held,
@@ -272,7 +274,7 @@ fn start_later(
     }
 }
 
-/// Does what the volume of a claim needs first, and says what becomes of its data.
+/// Adds the volume changes that a claim needs first, and notes what happens to its data.
 fn take_volume(item: &mut Item, volume: Volume, plan: &mut Plan) {
     let mut add = |name: &str, action: Action, object: Value, note: String| {
         let mut volume = item_of(Id::of_volume(name), action, object);
@@ -316,11 +318,11 @@ fn take_volume(item: &mut Item, volume: Volume, plan: &mut Plan) {
     }
 }
 
-/// Leaves of an object what a person can give to `kubectl create`.
+/// Strips server-assigned fields so that `kubectl create` accepts the object.
 pub fn without_old_life(object: &mut Value) {
     let id = Id::of(object);
     clean(object);
-    // Nobody else says how many pods there are.
+    // No owner will set the replica count, so keep it.
     kinds::prepare(object, &id, false);
     if id.is("", "PersistentVolumeClaim") {
         prepare_claim(object, &Volume::New);
@@ -457,7 +459,7 @@ mod tests {
                 .clone()
                 .any(|reason| reason.contains("must be restored first"))
         );
-        // A person has brought the data back.
+        // The user has recovered the data.
         let with_data = live(&[claim(), past[4].clone()]);
         let with_data = plan(past.clone(), &with_data, &Wishes::default());
         let cluster = "cluster.postgresql.cnpg.io/db".to_string();
@@ -489,7 +491,7 @@ mod tests {
         );
         let place = |name: &str| gone.items.iter().position(|item| item.id.name == name);
         assert!(place("pv-1") < place("data-db-0") && place("data-db-0") < place("db"));
-        // Another claim has it now.
+        // The volume is bound to another claim.
         let mut taken = volume("Retain");
         taken["spec"]["claimRef"]["name"] = "other".into();
         let other = plan(vec![claim()], &live(&[taken]), &Wishes::default());
@@ -560,7 +562,7 @@ mod tests {
             .iter()
             .filter(|item| item.action == Action::Create);
         let created: Vec<_> = created.map(|item| item.id.name.as_str()).collect();
-        // The history is there before the Deployment that takes it over.
+        // The ReplicaSet is created before the Deployment that adopts it.
         assert_eq!(created, ["web", "web-1", "alone", "orphan", "web"]);
         assert_eq!(item(&plan, "web-1").object["spec"]["replicas"], 0);
         assert_eq!(item(&plan, "alone").object["spec"], json!({}));
@@ -577,7 +579,7 @@ mod tests {
         let flux = json!({"labels": {"kustomize.toolkit.fluxcd.io/name": "apps"}});
         let data = json!({"data": {"a": "1"}, "metadata": flux});
         let old = object("v1", "ConfigMap", "web", data);
-        // A new namespace has this account at once.
+        // Kubernetes creates this account in every new namespace.
         let account = object("v1", "ServiceAccount", "default", json!({}));
         let live = live(&[old.clone(), account.clone()]);
         let secrets = json!({"imagePullSecrets": [{"name": "registry"}]});

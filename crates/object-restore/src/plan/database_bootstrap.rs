@@ -1,9 +1,12 @@
-//! Databases whose own object says that they begin from a backup. Without its status, the operator would do that again, over the data that is there.
+//! Removes bootstrap-from-backup settings from database resources.
+//!
+//! A recreated resource has no status, so its operator would restore that backup again, over the
+//! existing data.
 
 use crate::plan::object_id::Id;
 use serde_json::Value;
 
-/// Kind, and where it says so.
+/// Group, kind, and JSON pointers to the settings.
 const RESTORES: [(&str, &str, &[&str]); 3] = [
     (
         "postgres-operator.crunchydata.com",
@@ -18,7 +21,7 @@ const RESTORES: [(&str, &str, &[&str]); 3] = [
     ("mariadb.mmontes.io", "MariaDB", &["/spec/bootstrapFrom"]),
 ];
 
-/// Removes that from an object that is made again. Returns what a person should know.
+/// Removes the settings from an object that is being recreated. Returns a note for the user.
 pub(super) fn without_restore(object: &mut Value, id: &Id) -> Option<String> {
     let (_, _, places) = RESTORES
         .iter()

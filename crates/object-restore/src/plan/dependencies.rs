@@ -1,4 +1,4 @@
-//! What the pods of a workload need: without it, they do not start.
+//! Finds the objects that a workload's pods need in order to start.
 
 use super::kinds::pod_spec;
 use crate::plan::object_id::{Id, text};
@@ -13,7 +13,7 @@ fn all<'v>(object: &'v Value, list: &str) -> impl Iterator<Item = &'v Value> {
         .flatten()
 }
 
-/// The ConfigMaps, Secrets and the `ServiceAccount` that the pods of a workload must have.
+/// Returns the ConfigMaps, Secrets and ServiceAccount that a workload's pods require.
 #[must_use]
 pub fn needs(workload: &Value) -> BTreeSet<Id> {
     let Some(pod) = pod_spec(workload) else {
@@ -22,7 +22,7 @@ pub fn needs(workload: &Value) -> BTreeSet<Id> {
     let namespace = Id::of(workload).namespace;
     let mut found = BTreeSet::new();
     let mut add = |kind: &str, name: &str| {
-        // Controllers make these in each namespace.
+        // Controllers create these in every namespace.
         let is_given = ["kube-root-ca.crt", "openshift-service-ca.crt"].contains(&name);
         if !name.is_empty() && !is_given {
             found.insert(Id {
@@ -34,7 +34,7 @@ pub fn needs(workload: &Value) -> BTreeSet<Id> {
         }
     };
     add("ServiceAccount", text(pod, "/serviceAccountName"));
-    // Of each reference: where it is, the field with its name, and its kind.
+    // Each entry is a pointer to the reference, its name field, and its kind.
     let mut refer = |holder: &Value, places: &[(&str, &str, &str)]| {
         for (place, field, kind) in places {
             let reference = holder.pointer(place);

@@ -1,10 +1,12 @@
-//! The disk behind a PersistentVolume. Two volumes with one disk let two pods write to one filesystem, which destroys it.
+//! Identifies the disk behind a PersistentVolume.
+//!
+//! Two volumes on the same disk would let two pods write to one filesystem and corrupt it.
 
 use crate::plan::object_id::text;
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-/// The fields that name a disk, for each kind of volume.
+/// The fields that identify a disk, by volume type.
 const NAMES: [(&str, &[&str]); 17] = [
     ("csi", &["driver", "volumeHandle"]),
     ("nfs", &["server", "path"]),
@@ -24,7 +26,8 @@ const NAMES: [(&str, &[&str]); 17] = [
     ("glusterfs", &["endpoints", "path"]),
     ("flexVolume", &["driver", "options"]),
 ];
-/// The CSI drivers that took over volumes of older kinds, whose disks they name in the same way, or with a path before the name.
+/// CSI drivers and the in-tree volume types they replace. Both use the same disk names, apart from
+/// a path prefix.
 const TAKEN_OVER: [(&str, &str); 4] = [
     ("ebs.csi.aws.com", "awsElasticBlockStore"),
     ("pd.csi.storage.gke.io", "gcePersistentDisk"),
@@ -32,7 +35,7 @@ const TAKEN_OVER: [(&str, &str); 4] = [
     ("cinder.csi.openstack.org", "cinder"),
 ];
 
-/// What names the disk of a volume. `None` if nobody knows.
+/// Returns the volume type and the values that identify the disk, if known.
 fn disk(volume: &Value) -> Option<(&str, Vec<String>)> {
     let spec = volume.get("spec")?;
     let (kind, fields) = NAMES.iter().find(|(kind, _)| spec.get(kind).is_some())?;
@@ -44,7 +47,7 @@ fn disk(volume: &Value) -> Option<(&str, Vec<String>)> {
     });
     let mut words: Vec<_> = words.collect();
     let mut kind = match *kind {
-        // Both are directories of a node.
+        // Both types are directories on a node.
         "local" => "hostPath",
         kind => kind,
     };
@@ -66,7 +69,7 @@ fn disk(volume: &Value) -> Option<(&str, Vec<String>)> {
         .then_some((kind, words))
 }
 
-/// The nodes, zones and so on that a volume is bound to.
+/// Returns the nodes, zones and other values in a volume's node affinity.
 fn places(volume: &Value) -> BTreeSet<&str> {
     let terms = volume
         .pointer("/spec/nodeAffinity/required/nodeSelectorTerms")
@@ -81,7 +84,7 @@ fn places(volume: &Value) -> BTreeSet<&str> {
     values.flatten().filter_map(Value::as_str).collect()
 }
 
-/// Whether two volumes have the same disk. A path is another disk on each node.
+/// Returns whether two volumes share a disk. The same path on different nodes does not count.
 pub(super) fn is_same_disk(one: &Value, other: &Value) -> bool {
     let Some(disk_of_one) = disk(one) else {
         return false;
@@ -92,7 +95,10 @@ pub(super) fn is_same_disk(one: &Value, other: &Value) -> bool {
     disk(other) == Some(disk_of_one) && (!is_of_node || can_meet)
 }
 
-/// The volume that has the disk of this one now. Volumes that shared it at that moment do so on purpose, as with a directory of an NFS server.
+/// Returns the name of another live volume that uses this volume's disk.
+///
+/// Volumes that already shared it at the restore point are ignored: they do so on purpose, as with
+/// an NFS export.
 pub(super) fn holder<'v>(
     volume: &Value,
     mut live: impl Iterator<Item = &'v Value>,

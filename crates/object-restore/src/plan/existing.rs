@@ -1,4 +1,4 @@
-//! What becomes of objects that exist: which of them get their old content, and which stay as they are.
+//! Decides which existing objects are reverted to their old content.
 
 use super::merge::{How, Kept, Merged, merge};
 use super::scalers::{keep_pods, keeps_pods, target};
@@ -7,23 +7,23 @@ use crate::plan::options::Wishes;
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-/// Who decides about fewer pods.
+/// The `by` value for a scale-down that is left to the user.
 const PERSON: &str = "an administrator";
-/// How the reason begins if only programs have changed an object.
+/// Prefix of the skip reason for an object that only controllers have changed.
 pub(super) const CHANGED_BY: &str = "modified only by ";
-/// The type of the Secrets in which Helm keeps releases.
+/// The type of the Secrets in which Helm stores releases.
 const HELM_RELEASE: &str = "helm.sh/release.v1";
 
-/// How objects get their old content.
+/// The rules for reverting existing objects.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Overwriting {
-    /// The objects whose replicas an autoscaler decides about.
+    /// Workloads whose replica count is set by an autoscaler.
     scaled: BTreeSet<Id>,
     is_whole: bool,
 }
 
 impl Overwriting {
-    /// `objects` have the autoscalers among them.
+    /// `objects` must include the autoscalers.
     pub(super) fn new<'o>(objects: impl Iterator<Item = &'o Value>, wishes: &Wishes) -> Self {
         Overwriting {
             scaled: objects
@@ -33,7 +33,7 @@ impl Overwriting {
         }
     }
 
-    /// The live object with its old content. `fields` are the `managedFields` of the old object.
+    /// Returns `live` reverted to the content of `old`, whose `managedFields` are `fields`.
     #[must_use]
     pub fn merged(&self, old: &Value, fields: &[Value], live: &Value) -> Merged {
         let how = How {
@@ -52,7 +52,7 @@ impl Overwriting {
         merged
     }
 
-    /// Why an object stays as it is. `None` if it gets its old content.
+    /// Returns why an object is left unchanged, or `None` if it is reverted.
     pub(super) fn reason_to_stay(
         &self,
         old: &Value,
@@ -60,7 +60,7 @@ impl Overwriting {
         wishes: &Wishes,
     ) -> Option<String> {
         if let Some(owner) = controller_of(live) {
-            // Only those of Kubernetes make what they own again and again.
+            // Only built-in controllers are sure to regenerate the objects they own.
             return match owner.is_custom() {
                 true if self.is_whole => None,
                 true => {
@@ -95,7 +95,8 @@ impl Overwriting {
     }
 }
 
-/// The controller that owns an object. If it were gone, the garbage collector would have deleted the object.
+/// Returns the controlling owner. It must exist, or the garbage collector would have deleted the
+/// object.
 fn controller_of(object: &Value) -> Option<Id> {
     let references = object.pointer("/metadata/ownerReferences")?.as_array()?;
     let mut references = references.iter();

@@ -1,8 +1,9 @@
-//! Who wrote each field of an object last, by its `managedFields`: a person with a tool, or a program that decides by itself.
+//! Uses `managedFields` to tell whether a user's tool or a controller last wrote each field.
 
 use serde_json::{Map, Value};
 
-/// Tools by which people say what they want, as `managedFields` name them. A star stands for any end. All others count as controllers.
+/// Field managers that act on behalf of users. A trailing `*` matches any suffix. All other
+/// managers count as controllers.
 const TOOLS: [&str; 46] = [
     "ansible*",
     "argocd",
@@ -35,7 +36,7 @@ const TOOLS: [&str; 46] = [
     "kubectl*",
     "kustomize*",
     "lens",
-    // Consoles hand the name of the browser on.
+    // Web consoles forward the browser's user agent.
     "mozilla",
     "node-fetch",
     "oc",
@@ -62,7 +63,7 @@ fn is_tool(manager: &str) -> bool {
     })
 }
 
-/// The programs that have written something below this place of an object, without the tools of people.
+/// Returns the controllers that manage fields under `place`, a pointer into `fieldsV1`.
 pub(super) fn programs<'o>(object: &'o Value, place: &'o str) -> impl Iterator<Item = &'o str> {
     let entries = object.pointer("/metadata/managedFields");
     let entries = entries.and_then(Value::as_array).into_iter().flatten();
@@ -73,21 +74,21 @@ pub(super) fn programs<'o>(object: &'o Value, place: &'o str) -> impl Iterator<I
     names.filter(|name| !name.is_empty() && !is_tool(name))
 }
 
-/// Who decides about a field.
+/// The kind of manager that owns a field.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) enum Who<'o> {
     Person,
     Program(&'o str),
-    /// The API server has filled it in, or nobody knows.
+    /// The API server defaulted the field, or its manager is unknown.
     Nobody,
 }
 
-/// By what `managedFields` tell the entries of a list apart.
+/// How `managedFields` identifies the entries of a list.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Entries {
-    /// By these fields of them.
+    /// By these key fields (`k:`).
     Named(Vec<String>),
-    /// Each value is there once.
+    /// By value, as in a set (`v:`).
     Values,
 }
 
@@ -95,16 +96,15 @@ pub(super) enum Entries {
 struct Writer<'o> {
     name: &'o str,
     is_person: bool,
-    /// What it wrote below this place. `None` if it wrote something around it as a whole.
+    /// The fields it owns below this path. `None` if it owns an enclosing value atomically.
     fields: Option<&'o Map<String, Value>>,
 }
 
-/// Who wrote something at one place of an object.
+/// The field managers at one path of an object.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Writers<'o>(Vec<Writer<'o>>);
 
 impl<'o> Writers<'o> {
-    /// Those of a whole object.
     pub(super) fn of(managed_fields: &'o [Value]) -> Self {
         let writers = managed_fields.iter().filter_map(|entry| {
             let name = entry.get("manager").and_then(Value::as_str);
@@ -145,7 +145,7 @@ impl<'o> Writers<'o> {
         self.below(&|step| match step.split_once(':') {
             Some(("k", keys)) => {
                 let keys = serde_json::from_str::<Map<String, Value>>(keys).unwrap_or_default();
-                // A default can be missing in the object.
+                // A defaulted key field may be absent from the object.
                 let is_same = |(name, key): (&String, &Value)| {
                     entry.get(name).is_none_or(|value| value == key)
                 };
@@ -158,7 +158,7 @@ impl<'o> Writers<'o> {
         })
     }
 
-    /// `None` if this is no list, or one that is written only as a whole.
+    /// Returns how list entries are identified, or `None` for an atomic list or another type.
     pub(super) fn entries(&self) -> Option<Entries> {
         let steps = self.0.iter().filter_map(|writer| writer.fields);
         steps.flat_map(Map::keys).find_map(|step| {
@@ -177,7 +177,7 @@ impl<'o> Writers<'o> {
     pub(super) fn who(&self) -> Who<'o> {
         let (own, around): (Vec<&Writer<'o>>, Vec<_>) =
             self.0.iter().partition(|writer| writer.fields.is_some());
-        // Who wrote just this knows more than who wrote something around it.
+        // Managers of the field itself take precedence over those of an enclosing value.
         let writers = if own.is_empty() { around } else { own };
         match writers.iter().find(|writer| writer.is_person) {
             Some(_) => Who::Person,

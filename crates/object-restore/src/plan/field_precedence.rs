@@ -1,4 +1,4 @@
-//! Fields for which it does not count who wrote them, because only one side can be right.
+//! Lists the fields that always take the old or the live value, regardless of their manager.
 
 use crate::plan::object_id::Id;
 
@@ -7,20 +7,23 @@ pub(super) enum Side {
     Live,
 }
 
-/// `is_there` says whether the field exists now, and `is_token` whether this is a Secret with the token of a ServiceAccount.
+/// Returns the side that always wins for `path`, if any.
+///
+/// `is_there` is whether the live object has the field, and `is_token` whether the object is a
+/// ServiceAccount token Secret.
 pub(super) fn side_of(path: &str, id: &Id, is_there: bool, is_token: bool) -> Option<Side> {
     let is = |group: &str, kind: &str| id.is(group, kind);
-    // A Deployment counts its rollouts by it.
+    // A Deployment numbers its rollouts with this annotation.
     if path == "metadata.annotations[deployment.kubernetes.io/revision]" {
         return Some(Side::Live);
     }
-    // To start pods again is no content.
+    // Reverting a restart annotation would only restart the pods.
     let is_restart = path.ends_with("annotations[kubectl.kubernetes.io/restartedAt]")
         || path.ends_with("annotations[cattle.io/timestamp]");
     if is_restart && path.contains("template") {
         return Some(Side::Live);
     }
-    // Each pod has its own.
+    // Each pod has its own token volume.
     let is_account = path.starts_with("spec.volumes[kube-api-access-")
         || path.contains(".volumeMounts[/var/run/secrets/kubernetes.io/serviceaccount]");
     if is_account && is("", "Pod") {
@@ -30,14 +33,14 @@ pub(super) fn side_of(path: &str, id: &Id, is_there: bool, is_token: bool) -> Op
         || path.starts_with("metadata.annotations[volume.kubernetes.io/")
         || path.starts_with("metadata.annotations[volume.beta.kubernetes.io/");
     let is_live = match path {
-        // A claim that names a volume of another life is lost.
+        // A claim becomes `Lost` if it names the volume of a deleted predecessor.
         "spec.volumeName" => is("", "PersistentVolumeClaim"),
         "spec.claimRef" => is("", "PersistentVolume"),
         "spec.finalizers" => is("", "Namespace"),
         "spec.clusterIP" | "spec.clusterIPs" | "spec.healthCheckNodePort" => {
             is("", "Service") && is_there
         }
-        // A sync that ended long ago would begin again.
+        // Reverting this would rerun a finished sync.
         "operation" => is("argoproj.io", "Application"),
         "data" | "metadata.annotations[kubernetes.io/service-account.uid]" => is_token,
         _ => is_binding && (is("", "PersistentVolumeClaim") || is("", "PersistentVolume")),
@@ -45,7 +48,7 @@ pub(super) fn side_of(path: &str, id: &Id, is_there: bool, is_token: bool) -> Op
     if is_live {
         return Some(Side::Live);
     }
-    // The API server chose them, and people have written them into firewalls and load balancers.
+    // The API server allocated these, but firewalls and load balancers may refer to them.
     let is_address = path == "spec.clusterIP"
         || path == "spec.clusterIPs"
         || path.starts_with("spec.ports[") && path.ends_with("].nodePort");

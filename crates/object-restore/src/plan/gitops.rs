@@ -1,4 +1,5 @@
-//! Programs that keep objects as their source says, and so would undo the work: Argo CD and Flux.
+//! Detects objects that Argo CD or Flux would revert after a restore, and explains how to pause
+//! syncing.
 
 use super::item::{Action, Item};
 use crate::plan::object_id::text;
@@ -6,19 +7,19 @@ use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use text::shell::{ShellCommand, quote};
 
-/// A program that manages some of the objects that are written.
+/// A GitOps application that manages some of the restored objects.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Managed {
     /// Such as `Argo CD application shop`.
     pub manager: String,
     pub objects: usize,
-    /// What a person should do before.
+    /// What the user should do before restoring.
     pub advice: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Manager {
-    /// The namespace is empty if the object does not say it.
+    /// `namespace` is empty if the object does not record it.
     Argo { namespace: String, name: String },
     Flux {
         resource: &'static str,
@@ -37,7 +38,7 @@ const FLUX: [(&str, &str, &str); 2] = [
     ("helm.toolkit.fluxcd.io", "helmreleases", "HelmRelease"),
 ];
 
-/// The program that manages an object. `applications` are those of Argo CD.
+/// Returns the GitOps application that manages an object, given the Argo CD `applications`.
 fn manager_of(object: &Value, applications: &[Value]) -> Option<Manager> {
     let value = |place: &str, name: &str| {
         let all = object.pointer(&format!("/metadata/{place}"))?;
@@ -45,7 +46,8 @@ fn manager_of(object: &Value, applications: &[Value]) -> Option<Manager> {
     };
     if let Some(id) = value("annotations", "argocd.argoproj.io/tracking-id") {
         let application = id.split(':').next().unwrap_or_default();
-        // Applications outside of Argo CD's own namespace have it before their name (argo-cd: docs/operator-manual/app-any-namespace.md).
+        // Applications outside Argo CD's namespace are prefixed with their own (argo-cd:
+        // docs/operator-manual/app-any-namespace.md).
         let (namespace, name) = application.split_once('_').unwrap_or(("", application));
         return Some(Manager::Argo {
             namespace: namespace.into(),
@@ -63,7 +65,7 @@ fn manager_of(object: &Value, applications: &[Value]) -> Option<Manager> {
             });
         }
     }
-    // The labels by which Argo CD can know its objects. Others write the second one, too.
+    // Argo CD's tracking labels. Other tools also set the second one.
     let instance = value("labels", "argocd.argoproj.io/instance")
         .or_else(|| value("labels", "app.kubernetes.io/instance"))?;
     let is_of_helm = value("annotations", "meta.helm.sh/release-name").is_some();
@@ -99,7 +101,8 @@ impl Manager {
             } if !name.is_empty() && !namespace.is_empty() => {
                 let group = FLUX.iter().find(|(_, one, _)| one == resource);
                 let group = group.map_or("", |(group, ..)| group);
-                // Flux takes back what other writers do to an object that is in Git itself (its FAQ: "Why are kubectl edits rolled back by Flux?").
+                // Flux reverts other managers' changes to an object that is itself in Git (Flux
+                // FAQ: "Why are kubectl edits rolled back by Flux?").
                 let suspend = |is: bool| {
                     ShellCommand::new("kubectl patch")
                         .arg(format!("{resource}.{group}"))
@@ -124,7 +127,8 @@ fn pause(begin: &ShellCommand, end: &ShellCommand) -> String {
     )
 }
 
-/// An application that synchronises by itself changes objects back, and deletes those that its source does not have.
+/// Returns advice for an Argo CD application. Automated sync reverts changes and prunes objects
+/// that are not in the source.
 fn argo(namespace: &str, name: &str, applications: &[Value]) -> String {
     let application = applications.iter().find(|application| {
         let of = text(application, "/metadata/namespace");
@@ -150,7 +154,7 @@ fn argo(namespace: &str, name: &str, applications: &[Value]) -> String {
             quote(text(set, "/name"))
         );
     }
-    // A parent that synchronises turns its children on again.
+    // A parent application re-enables syncing on its children.
     let parent = manager_of(application, applications)
         .filter(|parent| parent.name() != format!("Argo CD application {}", quote(name)));
     if let Some(parent) = parent {
@@ -177,7 +181,8 @@ fn argo(namespace: &str, name: &str, applications: &[Value]) -> String {
     pause(&policy(Value::Null), &policy(switches.into()))
 }
 
-/// Who manages the objects that a plan writes. `applications` are those of Argo CD, as far as the person may read them.
+/// Returns the GitOps applications that manage objects in a plan. `applications` are the Argo CD
+/// Applications that the user can read.
 #[must_use]
 pub fn managers(items: &[Item], applications: &[Value]) -> Vec<Managed> {
     let written = items
@@ -238,7 +243,7 @@ mod tests {
             managers(std::slice::from_ref(&labelled), &automated).len(),
             1
         );
-        // This label alone says nothing.
+        // The label alone does not prove that Argo CD manages the object.
         assert!(managers(&[labelled], &[]).is_empty());
         let by_hand = managers(std::slice::from_ref(&tracked), &[application(json!({}))]);
         assert!(by_hand[0].advice.contains("Automated sync is off"));

@@ -1,4 +1,4 @@
-//! What happens to one object.
+//! Defines the plan entry for a single object.
 
 use crate::plan::object_id::Id;
 use serde_json::Value;
@@ -6,30 +6,30 @@ use serde_json::Value;
 #[derive(Debug, Clone, PartialEq)]
 pub enum Action {
     Create,
-    /// The object exists, and gets its old content.
+    /// Reverts an existing object to its old content.
     Overwrite,
-    /// A merge patch of an object that exists.
+    /// Applies a merge patch to an existing object.
     Patch(Value),
-    /// Why it stays as it is.
+    /// Skips the object for the given reason.
     LeaveOut(String),
 }
 
-/// What happens to an object.
+/// An object and the action planned for it.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Item {
     pub id: Id,
     pub action: Action,
-    /// As it is sent to the API server.
+    /// The object as it is sent to the API server.
     pub object: Value,
-    /// What the person should know.
+    /// Notes to show to the user.
     pub notes: Vec<String>,
-    /// Whether data is lost.
+    /// Whether this is a claim that is restored without its data.
     pub is_empty_volume: bool,
-    /// Set after the object exists: who owns which fields,
+    /// The original `managedFields`, set once the object exists.
     pub managed_fields: Vec<Value>,
-    /// and its owners, as it had them.
+    /// The original owner references, set once the object exists.
     pub owners: Vec<Value>,
-    /// The status that a custom resource had, if the person wants it.
+    /// The status to restore on a custom resource, if any.
     pub status: Option<Value>,
 }
 

@@ -1,30 +1,30 @@
-//! What single kinds need to come back, beside their metadata.
+//! Adjusts objects of specific kinds so that they can be recreated.
 
 use super::metadata::remove_annotations;
 use crate::plan::object_id::{Id, text};
 use serde_json::{Map, Value, json};
 use text::shell::ShellCommand;
 
-/// Removes a field that a pointer names.
+/// Removes `field` from the map at the JSON pointer `parent`.
 pub(super) fn remove(object: &mut Value, parent: &str, field: &str) {
     if let Some(parent) = object.pointer_mut(parent).and_then(Value::as_object_mut) {
         parent.remove(field);
     }
 }
 
-/// Changes an object of a built-in kind so that the API server accepts it as a new one.
+/// Adjusts an object of a built-in kind so that the API server accepts it as new.
 pub(super) fn prepare(object: &mut Value, id: &Id, has_owner: bool) {
     match (id.group.as_str(), id.kind.as_str()) {
         ("", "Pod") => prepare_pod(object),
         ("batch", "Job") => prepare_job(object),
         ("apps", "ReplicaSet") if has_owner => {
-            // Its Deployment takes it over, and says how many pods there are.
+            // The Deployment adopts it and sets the replica count.
             if let Some(spec) = object.get_mut("spec").and_then(Value::as_object_mut) {
                 spec.insert("replicas".into(), 0.into());
             }
         }
         ("", "Secret") if text(object, "/type") == "kubernetes.io/service-account-token" => {
-            // The token of the old ServiceAccount is worth nothing. Without it, a controller makes a new one.
+            // The old token is invalid. If it is absent, the token controller issues a new one.
             remove_annotations(object, &["kubernetes.io/service-account.uid"]);
             for field in ["token", "ca.crt", "namespace"] {
                 remove(object, "/data", field);
@@ -44,7 +44,7 @@ fn prepare_pod(object: &mut Value) {
     ] {
         remove(object, "/spec", field);
     }
-    // Admission adds the volume with the token, and its mounts.
+    // Admission injects the token volume and its mounts.
     let is_token = |name: &str| name.starts_with("kube-api-access-");
     let volumes = object
         .pointer_mut("/spec/volumes")
@@ -65,7 +65,7 @@ fn prepare_pod(object: &mut Value) {
     }
 }
 
-/// The API server sets a selector and labels with the uid of the job.
+/// Removes the selector and labels that the API server generates from the Job's UID.
 fn prepare_job(object: &mut Value) {
     const LABELS: [&str; 4] = [
         "controller-uid",
@@ -83,16 +83,16 @@ fn prepare_job(object: &mut Value) {
     }
 }
 
-/// Whether a workload can exist without pods.
+/// The result of trying to stop a workload.
 pub(super) enum Stopped {
-    /// It has none now. This command starts it.
+    /// The workload is stopped, and this command starts it.
     By(String),
-    /// It had none before.
+    /// The workload was already stopped.
     Before,
     Cannot,
 }
 
-/// Makes a workload wait for a person.
+/// Scales a workload to zero or suspends it.
 pub(super) fn stop(object: &mut Value, id: &Id) -> Stopped {
     let kubectl = |program| {
         ShellCommand::new(program)
@@ -122,7 +122,7 @@ pub(super) fn stop(object: &mut Value, id: &Id) -> Stopped {
         "ReplicationController",
     ]
     .contains(&id.kind.as_str());
-    // So do workloads of other makers, such as a Rollout of Argo.
+    // Custom workloads, such as Argo Rollouts, can also have a replica count.
     if !(has_number || id.is_custom() && spec.contains_key("replicas")) {
         return Stopped::Cannot;
     }
@@ -137,7 +137,6 @@ pub(super) fn stop(object: &mut Value, id: &Id) -> Stopped {
     }
 }
 
-/// The pods of a workload.
 pub(super) fn pod_spec(object: &Value) -> Option<&Value> {
     [
         "/spec/jobTemplate/spec/template/spec",
@@ -153,7 +152,7 @@ pub(super) fn pod_spec(object: &Value) -> Option<&Value> {
     })
 }
 
-/// Whether an object already has what a patch would add.
+/// Returns whether applying `patch` would leave the object unchanged.
 pub(super) fn has(object: &Value, patch: &Value) -> bool {
     match (object, patch) {
         (Value::Object(object), Value::Object(patch)) => patch.iter().all(|(name, value)| {
@@ -164,7 +163,8 @@ pub(super) fn has(object: &Value, patch: &Value) -> bool {
     }
 }
 
-/// What of a `ServiceAccount` is added to one that exists: a new namespace has the account `default` at once.
+/// Returns a patch that restores a ServiceAccount onto an existing one, such as `default` in a new
+/// namespace.
 #[must_use]
 pub fn account_patch(object: &Value) -> Value {
     let mut patch = Map::new();

@@ -1,4 +1,7 @@
-//! Gives an object that exists its old content, field by field. What people have set goes back. What controllers have written stays, because they know the present.
+//! Reverts an existing object field by field.
+//!
+//! Fields set by users get their old values. Fields set by controllers are kept, because they
+//! reflect the current state of the cluster.
 
 use crate::plan::field_managers::{Entries, Who, Writers};
 use crate::plan::field_precedence::{Side, side_of};
@@ -7,33 +10,32 @@ use kubernetes_objects::field_diff::below;
 use serde_json::{Map, Value};
 use std::collections::BTreeSet;
 
-/// A field that stays, although it had another value.
+/// A field that differs from its old value but is not reverted.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Kept {
     pub field: String,
-    /// `None` if it does not exist now.
+    /// The live value, or `None` if the field is absent.
     pub value: Option<Value>,
-    /// The program that decides about it.
+    /// The controller that owns the field.
     pub by: String,
 }
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct Merged {
-    /// The live object with its old content.
+    /// The live object with its fields reverted.
     pub object: Value,
     pub kept: Vec<Kept>,
 }
 
-/// What decides beside `managedFields`.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct How {
-    /// An autoscaler says how many pods there are.
+    /// An autoscaler sets the replica count.
     pub(super) is_scaled: bool,
-    /// Also what controllers have written goes back.
+    /// Also revert fields that controllers own.
     pub(super) is_whole: bool,
 }
 
-/// `old_fields` are the `managedFields` of the old object, which can lack them itself.
+/// `old_fields` are the `managedFields` of `old`, which may have been stripped from it.
 pub(super) fn merge(old: &Value, old_fields: &[Value], live: &Value, how: How) -> Merged {
     let live_fields = live.pointer("/metadata/managedFields");
     let live_fields = live_fields.and_then(Value::as_array);
@@ -58,7 +60,7 @@ pub(super) fn merge(old: &Value, old_fields: &[Value], live: &Value, how: How) -
             set(metadata, part, value);
         }
     }
-    // Of the metadata, the rest belongs to this life of the object. The status says how it is now.
+    // Other metadata is specific to the live object, and the status describes the present.
     let is_content =
         |name: &&String| !["apiVersion", "kind", "metadata", "status"].contains(&name.as_str());
     for name in names_of(old.as_object(), live.as_object()).filter(is_content) {
@@ -73,7 +75,6 @@ pub(super) fn merge(old: &Value, old_fields: &[Value], live: &Value, how: How) -
     }
 }
 
-/// The names that one of them has.
 fn names_of<'o>(
     old: Option<&'o Map<String, Value>>,
     live: Option<&'o Map<String, Value>>,
@@ -93,7 +94,7 @@ fn set(object: &mut Map<String, Value>, name: &str, value: Option<Value>) {
     };
 }
 
-/// Who wrote a place of the old and of the live object.
+/// The managers of one path in the old and the live object.
 struct Place<'o> {
     old: Writers<'o>,
     live: Writers<'o>,
@@ -115,17 +116,17 @@ impl Place<'_> {
     }
 }
 
-/// What a field gets. `None` in it if the field goes.
+/// The merged value of a field. `Settled(None)` removes the field.
 enum Choice {
     Settled(Option<Value>),
-    /// Nobody wrote it, so it follows what is beside it.
+    /// The field has no manager, so it follows its siblings.
     Open,
 }
 
 struct Merge {
     id: Id,
     is_token: bool,
-    /// Nobody knows who wrote its fields.
+    /// The live object has no `managedFields`.
     is_untracked: bool,
     how: How,
     kept: Vec<Kept>,
@@ -218,7 +219,8 @@ impl Merge {
                 Choice::Open => open.push(name),
             }
         }
-        // Defaults depend on what is beside them: a rolling update has other fields than a recreation. Those of a whole object can be immutable.
+        // Defaults depend on their siblings: `RollingUpdate` has other fields than `Recreate`.
+        // Defaults directly under a top-level field can be immutable, so they are kept.
         if merged != *live && path.contains('.') && !is_map(path) {
             for name in open {
                 set(&mut merged, name, old.get(name).cloned());
@@ -227,7 +229,8 @@ impl Merge {
         merged
     }
 
-    /// Lists have the order of the old object, as with `kubectl apply`. What was not there then stays behind what is before it now.
+    /// Merges a list in its old order, as `kubectl apply` does. An entry added since stays after
+    /// its current predecessor.
     fn list(
         &mut self,
         path: &str,
@@ -278,7 +281,7 @@ impl Merge {
         place: &Place<'_>,
     ) -> Choice {
         let now = live.map_or(Who::Nobody, |_| place.live.who());
-        // Whoever removed a field is not known, so it counts who had set it.
+        // Removals are not tracked, so use the manager that had set the field.
         let who = match now {
             Who::Nobody if old.is_some() => place.old.who(),
             who => who,
@@ -296,7 +299,7 @@ impl Merge {
     }
 }
 
-/// Whether each entry of an object stands for itself, also when others are missing.
+/// Returns whether the value at `path` is a map of independent entries.
 fn is_map(path: &str) -> bool {
     let is_metadata = path == "metadata.labels" || path == "metadata.annotations";
     is_metadata
@@ -305,7 +308,7 @@ fn is_map(path: &str) -> bool {
         || path == "data"
 }
 
-/// The entries of a list with their names. `None` if two have the same.
+/// Pairs list entries with their keys. Returns `None` if a key is repeated.
 fn named(list: Vec<Value>, entries: &Entries) -> Option<Vec<(String, Value)>> {
     let plain = |value: &Value| value.as_str().map_or(value.to_string(), str::to_string);
     let name_of = |entry: &Value| match entries {

@@ -1,8 +1,8 @@
-//! What belongs to the old life of an object, and must not come back with it.
+//! Strips the metadata that must not carry over to a recreated object.
 
 use serde_json::Value;
 
-/// The API server gives these anew, or refuses them.
+/// The API server reassigns or rejects these fields.
 const OLD_LIFE: [&str; 9] = [
     "uid",
     "resourceVersion",
@@ -14,20 +14,20 @@ const OLD_LIFE: [&str; 9] = [
     "selfLink",
     "managedFields",
 ];
-/// They would decide the next deletion.
+/// These finalizers would set the propagation policy of the next deletion.
 const OF_DELETION: [&str; 2] = ["foregroundDeletion", "orphan"];
 
-/// What is taken out, and put back after the object exists.
+/// Fields that are removed before an object is created, and restored afterward.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct TakenOut {
-    /// Who owns which fields. Without it, the person who puts the object back owns all of them, and Argo CD or Flux cannot remove any.
+    /// Without these, the restore would own every field, and Argo CD or Flux could not remove any.
     pub(super) managed_fields: Vec<Value>,
     pub(super) owners: Vec<Value>,
-    /// Controllers write it. Some of other makers also keep there what they know.
+    /// Some third-party controllers keep their state here.
     pub(super) status: Option<Value>,
 }
 
-/// Leaves of the metadata what a new object can have.
+/// Removes the status and the metadata that a new object cannot have.
 pub(super) fn clean(object: &mut Value) -> TakenOut {
     let list = |value: Option<Value>| match value {
         Some(Value::Array(all)) => all,
@@ -51,7 +51,6 @@ pub(super) fn clean(object: &mut Value) -> TakenOut {
     taken
 }
 
-/// Removes annotations.
 pub(super) fn remove_annotations(object: &mut Value, names: &[&str]) {
     let annotations = object.pointer_mut("/metadata/annotations");
     if let Some(annotations) = annotations.and_then(Value::as_object_mut) {

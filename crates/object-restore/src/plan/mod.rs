@@ -1,30 +1,20 @@
-//! Plans how deleted objects come back, without an API server: which are created, changed or left out, and in which order.
+//! Plans an object restore without contacting the API server: which objects to create, change or
+//! skip, and in which order.
 //!
-//! Two mistakes would undo the work or destroy data. The garbage collector deletes an object whose owner has another uid than the object says. And a
-//! PersistentVolume that names the uid of a lost claim counts as released: with the policy `Delete`, its disk is deleted.
+//! A plan never keeps a stale UID. The garbage collector deletes an object whose owner reference
+//! has the wrong UID. A PersistentVolume whose `claimRef` has the UID of a deleted claim is
+//! released, and with reclaim policy `Delete` its disk is destroyed.
 //!
-//! - `id`: what names an object in every cluster.
-//! - `left_out`: objects that controllers make again, or that must not come back.
-//! - `requests`: objects that only ask for work, and would do it again.
-//! - `metadata`: what belongs to the old life of an object.
-//! - `kinds`: what single kinds need.
-//! - `volumes`: what becomes of the data behind each claim; `disk`: whether two volumes have the same disk.
-//! - `held`: workloads that wait for their data; `scalers`: what would start them.
-//! - `operators`: custom resources whose operators would begin again on an empty volume.
-//! - `restores`: databases that would begin from a backup again.
-//! - `wishes`: what a person wants beside the objects.
-//! - `order`: what others need comes first. `needs`: without what a workload does not start.
-//! - `advice`: what a person should know beside an object.
-//! - `existing`: what becomes of objects that exist.
-//! - `merge`: gives them their old content, field by field.
-//! - `sides`: fields for which it does not count who wrote them.
-//! - `writers`: who wrote each field last.
-//! - `ownership`: gives fields back to the tools that apply them.
-//! - `services`: addresses and ports that others can have meanwhile.
-//! - `named_volumes`: volumes that a person names.
-//! - `managers`: programs that keep objects as their source says, and how to pause them.
-//! - `item`: what happens to one object; `plan`: all of it together.
-//! - `receipt`: what was done to an object; `undo`: gives it back what it had before.
+//! - `build`, `item`, `options`, `object_id`: the plan, its entries and its inputs.
+//! - `order`, `dependencies`: creation order, and the objects that a workload requires.
+//! - `skipped`, `one_shot_requests`: objects that are not restored.
+//! - `metadata`, `kinds`, `services`, `database_bootstrap`: adjustments before creation.
+//! - `volumes`, `named_volumes`, `disk`: the data behind claims and volumes.
+//! - `paused_workloads`, `scalers`, `operators`: workloads that must wait for their data.
+//! - `existing`, `merge`, `field_managers`, `field_precedence`: reverting existing objects.
+//! - `ownership`: restoring `managedFields`.
+//! - `advice`, `gitops`: notes and warnings for the user.
+//! - `undo`, `undo_record`: undoing a restore.
 
 mod advice;
 mod build;

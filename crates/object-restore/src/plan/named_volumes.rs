@@ -1,4 +1,5 @@
-//! Volumes that a person names. All others come back with their claims.
+//! Plans the PersistentVolumes that the user requests by name. All others are restored with their
+//! claims.
 
 use super::item::{Action, Item, item_of};
 use super::volumes::{Volume, Volumes, is_being_deleted, is_kept};

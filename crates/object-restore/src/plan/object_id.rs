@@ -1,20 +1,20 @@
-//! What names an object in every cluster.
+//! Identifies a Kubernetes object independently of its UID and API version.
 
 use serde_json::Value;
 
-/// A text in an object, or an empty one.
+/// Returns the string at a JSON pointer, or `""` if there is none.
 pub(super) fn text<'v>(object: &'v Value, pointer: &str) -> &'v str {
     let value = object.pointer(pointer);
     value.and_then(Value::as_str).unwrap_or_default()
 }
 
-/// The name of an object. Its version does not count.
+/// The group, kind, namespace and name of an object.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Id {
     /// Empty for the core group.
     pub group: String,
     pub kind: String,
-    /// Empty if it is in no namespace.
+    /// Empty for a cluster-scoped object.
     pub namespace: String,
     pub name: String,
 }
@@ -30,7 +30,6 @@ impl Id {
         }
     }
 
-    /// The name of a `PersistentVolume`.
     pub(super) fn of_volume(name: &str) -> Self {
         Id {
             group: String::new(),
@@ -40,7 +39,7 @@ impl Id {
         }
     }
 
-    /// The owner that a reference of this object names. It is in the same namespace, or in none.
+    /// Returns the two possible targets of an owner reference: namespaced and cluster-scoped.
     #[must_use]
     pub fn owners(&self, reference: &Value) -> [Self; 2] {
         [self.namespace.as_str(), ""].map(|namespace| Id {
@@ -51,13 +50,12 @@ impl Id {
         })
     }
 
-    /// Whether its type is an addition to Kubernetes. A custom resource can have the name of a built-in kind.
+    /// Returns whether this is a custom resource. Its kind may have the name of a built-in one.
     #[must_use]
     pub fn is_custom(&self) -> bool {
         self.group.contains('.') && !self.group.ends_with(".k8s.io")
     }
 
-    /// Whether it is of this kind of a group that Kubernetes itself has.
     pub(super) fn is(&self, group: &str, kind: &str) -> bool {
         self.group == group && self.kind == kind
     }

@@ -1,11 +1,12 @@
-//! Objects that only ask for work, such as the restore of a database: when they are created again, the work is done again.
+//! Recognizes objects that request a one-off task, such as a database restore.
 //!
-//! Controllers know from the status what is done, and a new object has none. So these objects stay out, whether their work had ended or not.
+//! Controllers track progress in the status, which a recreated object lacks, so the task would run
+//! again. These objects are skipped whether or not the task had finished.
 
 use crate::plan::object_id::{Id, text};
 use serde_json::Value;
 
-/// Kinds whose names mean this only in their group.
+/// One-off kinds that are matched by both group and kind.
 const OF_A_GROUP: [(&str, &str); 28] = [
     ("", "Pod"),
     ("batch", "Job"),
@@ -36,7 +37,7 @@ const OF_A_GROUP: [(&str, &str); 28] = [
     ("sparkoperator.k8s.io", "SparkApplication"),
     ("snapshot.storage.k8s.io", "VolumeSnapshotContent"),
 ];
-/// How the names of such kinds end in all groups: `PerconaXtraDBClusterRestore`, `PipelineRun`, `VolumeSnapshot`.
+/// Suffixes of one-off kinds in any group, as in `PipelineRun` or `VolumeSnapshot`.
 const ENDINGS: [&str; 8] = [
     "Backup",
     "Restore",
@@ -47,15 +48,15 @@ const ENDINGS: [&str; 8] = [
     "RestoreSession",
     "PGUpgrade",
 ];
-/// What has such a name, and lasts: the settings of backups.
+/// Long-lived kinds that look like one-off tasks, such as backup settings.
 const LASTING: [(&str, &str); 4] = [
     ("lifeboat.etcd.io", "Backup"),
     ("config.openshift.io", "Backup"),
-    // Its status has the phase Succeeded as long as the operator is installed.
+    // Its phase is `Succeeded` for as long as the operator is installed.
     ("operators.coreos.com", "ClusterServiceVersion"),
     ("operators.coreos.com", "OperatorCondition"),
 ];
-/// How the names of kinds begin that ask for work again and again.
+/// Prefixes of kinds that schedule recurring tasks.
 const RECURRING: [&str; 4] = ["Scheduled", "Cron", "Recurring", "Periodic"];
 
 const BEGINNINGS: [&str; 6] = [
@@ -86,7 +87,10 @@ const ENDED: [&str; 6] = [
     "failed",
 ];
 
-/// Whether an object only asks for work. `has_workload` says whether something that keeps running belongs to it: then it lasts, whatever its status says.
+/// Returns whether an object requests a one-off task.
+///
+/// `has_workload` is whether the object owns a long-running workload, in which case its status is
+/// ignored.
 pub(super) fn is_request(object: &Value, id: &Id, has_workload: bool) -> bool {
     let is_one_of = |all: &[(&str, &str)]| all.iter().any(|(group, kind)| id.is(group, kind));
     if id.is("", "Pod") {
@@ -107,7 +111,7 @@ pub(super) fn is_request(object: &Value, id: &Id, has_workload: bool) -> bool {
     id.is_custom() && !has_workload && object.get("status").is_some_and(speaks_of_an_end)
 }
 
-/// Some kinds ask for one backup, or for one each night: `spec.schedule`, or one level deeper.
+/// Looks for `schedule` in `spec` or one level deeper. Some kinds can be one-off or scheduled.
 fn has_schedule(object: &Value) -> bool {
     let is_set = |value: Option<&Value>| {
         value.is_some_and(|value| !value.is_null() && value.as_str() != Some(""))
@@ -118,7 +122,6 @@ fn has_schedule(object: &Value) -> bool {
     })
 }
 
-/// What lasts has no end.
 fn speaks_of_an_end(status: &Value) -> bool {
     let has = |names: &[&str]| {
         let mut values = names.iter().filter_map(|name| status.get(name));
@@ -223,12 +226,12 @@ mod tests {
             json!({}),
             json!({"phase": "Running", "startTime": "2026-01-01T00:00:00Z"}),
             json!({"conditions": [{"type": "Ready", "status": "True"}, {"type": "Failed", "status": "False"}]}),
-            // The last work of an application that lasts.
+            // The latest operation of a long-lived application.
             json!({"operationState": {"phase": "Succeeded", "startedAt": "x", "finishedAt": "y"}}),
         ] {
             assert!(!unknown(status.clone()), "{status}");
         }
-        // A database that failed is a database.
+        // A failed database is still long-lived.
         let object = json!({"apiVersion": "mongodb.com/v1", "kind": "MongoDB", "status": {"phase": "Failed"}});
         assert!(!is_request(&object, &Id::of(&object), true));
     }

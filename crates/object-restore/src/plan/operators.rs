@@ -1,4 +1,5 @@
-//! Custom resources whose operators would begin again on an empty volume, such as a database of CloudNativePG.
+//! Handles custom resources whose operators would initialize an empty volume, such as CloudNativePG
+//! clusters.
 
 use super::scalers::add;
 use super::volumes::used_claim;
@@ -9,8 +10,10 @@ use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use text::shell::ShellCommand;
 
-/// Why each of these objects has to wait until its data is back: the custom resource, the claims, and what the operator makes of them. A workload without an
-/// operator can be stopped instead. `empty` has the claims whose data is gone.
+/// Returns the objects that must wait until their data is recovered, with the reasons.
+///
+/// These are the custom resource, its claims and the workloads derived from it. A workload without
+/// an operator is stopped instead. `empty` holds the claims whose data is lost.
 pub(super) fn waiting(
     past: &[Value],
     live: &BTreeMap<Id, Value>,
@@ -74,14 +77,16 @@ pub(super) fn waiting(
     waiting
 }
 
-/// Whether its operator takes this claim over only if it has no owner. CloudNativePG sets itself as the owner then.
+/// Returns whether the operator adopts this claim only if it has no owner, as CloudNativePG does.
 pub(super) fn adopts(claim: &Id, owners: &[Value]) -> bool {
     let mut named = owners.iter().flat_map(|reference| claim.owners(reference));
     claim.is("", "PersistentVolumeClaim") && named.any(|owner| owner.group == "postgresql.cnpg.io")
 }
 
-/// Pauses a Kafka cluster of Strimzi, whose operator would give it a new ID: then its brokers refuse their old disks. Returns the status that it needs before a
-/// person starts it, and the command for that.
+/// Pauses a Strimzi Kafka cluster. Otherwise the operator would assign a new cluster ID, and the
+/// brokers would reject their old disks.
+///
+/// Returns the status to restore before resuming, and a note with the command to resume.
 pub(super) fn pause(
     object: &mut Value,
     id: &Id,
@@ -115,10 +120,13 @@ pub(super) fn pause(
     ))
 }
 
-/// The custom resource of a workload that names no owner, as with the Postgres operator of Zalando: its operator has written the pods of the workload, which has
-/// the name of the resource or a label with it.
+/// Infers the custom resource behind a workload that has no owner reference, as with Zalando's
+/// Postgres operator.
+///
+/// The same controller must have written the resource and the pod template, and the workload must
+/// carry the resource's name as its own name or in a label.
 fn founder(id: &Id, object: &Value, objects: &BTreeMap<Id, &Value>) -> Option<Id> {
-    // An autoscaler writes only how many there are.
+    // Checks only the template, because autoscalers write the replica count.
     const TEMPLATE: &str = "/f:spec/f:template";
     if id.is_custom() {
         return None;
@@ -143,7 +151,7 @@ fn founder(id: &Id, object: &Value, objects: &BTreeMap<Id, &Value>) -> Option<Id
         .map(|(other, _)| other.clone())
 }
 
-/// The owners of an object, and theirs, as far as they are known.
+/// Returns the known transitive owners of an object.
 fn owners<'o>(id: &'o Id, objects: &BTreeMap<Id, &'o Value>) -> Vec<Id> {
     let mut found = Vec::new();
     let mut next = vec![id.clone()];
@@ -158,7 +166,7 @@ fn owners<'o>(id: &'o Id, objects: &BTreeMap<Id, &'o Value>) -> Vec<Id> {
         for reference in references.into_iter().flatten() {
             let named = id.owners(reference);
             let known = named.into_iter().find(|owner| objects.contains_key(owner));
-            // References of damaged objects can go round in a circle.
+            // Corrupt owner references can form a cycle.
             if let Some(owner) = known.filter(|owner| !found.contains(owner)) {
                 found.push(owner.clone());
                 next.push(owner);

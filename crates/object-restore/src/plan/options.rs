@@ -1,18 +1,18 @@
-//! What a person wants beside the objects.
+//! Defines the user's options for an object restore.
 
 use crate::plan::object_id::Id;
 
 #[derive(Debug, Clone, Default)]
 pub struct Wishes {
-    /// Also give objects that exist their old content.
+    /// Revert existing objects to their old content.
     pub overwrite: bool,
-    /// With it, also what controllers have written.
+    /// With `overwrite`, also revert fields that controllers own.
     pub whole: bool,
-    /// Kinds or groups that come back although other things stand behind them.
+    /// Kinds or groups to restore although they are skipped by default.
     pub include: Vec<String>,
-    /// The names of `PersistentVolumes` that come back without a claim.
+    /// Names of PersistentVolumes to restore without a claim.
     pub volumes: Vec<String>,
-    /// Custom resources get their old status, too.
+    /// Also restore the status of custom resources.
     pub with_status: bool,
 }
 

@@ -1,8 +1,11 @@
-//! The order in which objects are made.
+//! Defines the order in which objects are created.
 
 use crate::plan::object_id::Id;
 
-/// The order of the kinds: what others need comes first. Quotas, which would count too early, and webhooks, which could refuse the rest, come last.
+/// Returns the position of an object's kind in the creation order.
+///
+/// Dependencies come first. Quotas, which would be enforced too early, and webhooks, which could
+/// reject other objects, come last.
 pub(super) fn step(id: &Id) -> usize {
     const STEPS: [&[&str]; 13] = [
         &["CustomResourceDefinition"],
@@ -35,7 +38,8 @@ pub(super) fn step(id: &Id) -> usize {
             "Job",
             "Pod",
         ],
-        // All others, such as custom resources and Ingresses: the pods behind their webhooks run by now.
+        // All other kinds, such as custom resources and Ingresses. The pods that serve their
+        // webhooks exist at this point.
         &[],
         &[
             "HorizontalPodAutoscaler",

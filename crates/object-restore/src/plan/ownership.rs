@@ -1,10 +1,11 @@
-//! Gives fields back to the tools that apply them on the server. Else their next run finds a conflict with us, and fails.
+//! Returns field ownership to the tools that use server-side apply. Otherwise their next apply
+//! would conflict with etcd-lifeboat and fail.
 
 use serde_json::{Map, Value, json};
 
 type Fields = Map<String, Value>;
 
-/// A field that was written as a whole has no others below it.
+/// Makes the implicit `.` of a leaf field explicit.
 fn normal(fields: &Fields) -> Fields {
     match fields.is_empty() {
         true => Map::from_iter([(".".to_string(), json!({}))]),
@@ -12,7 +13,7 @@ fn normal(fields: &Fields) -> Fields {
     }
 }
 
-/// Joins what `combine` makes of each step that `one` has.
+/// Applies `combine` to each child of `one` and the matching child of `other`.
 fn combined(
     one: &Fields,
     other: &Fields,
@@ -26,7 +27,6 @@ fn combined(
     steps.collect()
 }
 
-/// What both have written.
 fn shared(one: &Fields, other: &Fields) -> Fields {
     combined(one, other, &|one, other| {
         let (one, other) = (normal(one), normal(other?));
@@ -68,7 +68,8 @@ fn add(to: &mut Fields, more: &Fields) {
     }
 }
 
-/// The `managedFields` of an object to which `writer` has just given old content. Those who had applied a field own it again. `None` if nobody had.
+/// Returns new `managedFields` for an object that `writer` has just reverted, in which the managers
+/// that had applied a field own it again. Returns `None` if there are none.
 #[must_use]
 pub fn given_back(old: &[Value], now: &[Value], writer: &str) -> Option<Vec<Value>> {
     let fields_of = |entry: &Value| entry.get("fieldsV1").and_then(Value::as_object).cloned();
@@ -102,7 +103,7 @@ pub fn given_back(old: &[Value], now: &[Value], writer: &str) -> Option<Vec<Valu
         }
         let owner = owner.as_object_mut()?;
         owner.insert("fieldsV1".into(), fields.into());
-        // The newest time says when the object was written.
+        // The latest timestamp records when the object was written.
         if let Some(time) = &time {
             owner.insert("time".into(), time.clone());
         }
@@ -119,7 +120,8 @@ pub fn given_back(old: &[Value], now: &[Value], writer: &str) -> Option<Vec<Valu
     Some(all)
 }
 
-/// The `managedFields` of an object that came back: its old writers, and who has written to it since. `us` has only brought it back.
+/// Returns `managedFields` for a recreated object: its old managers plus any that have written
+/// since, except `us`, the manager that restored it.
 #[must_use]
 pub fn with_old_writers(old: &[Value], live: &Value, us: &str) -> Vec<Value> {
     let fields = live.pointer("/metadata/managedFields");

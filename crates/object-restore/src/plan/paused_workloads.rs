@@ -1,4 +1,5 @@
-//! Workloads whose volumes do not have their data yet. They come back without pods, because a database would begin again on an empty disk.
+//! Pauses workloads whose volumes lack their data, because a database would initialize itself on an
+//! empty disk.
 
 use super::kinds;
 use super::scalers;
@@ -9,28 +10,30 @@ use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use text::shell::{ShellCommand, quote};
 
-/// Claims by their namespaces and names.
+/// A set of claims, by namespace and name.
 pub(super) type Claims = BTreeSet<(String, String)>;
 
 #[derive(Debug, Default)]
 pub(super) struct Held {
-    /// They come back empty.
+    /// Claims that are restored empty.
     pub(super) empty: Claims,
-    /// A person has to do something for their data.
+    /// Claims whose data the user must recover manually.
     pub(super) waiting: Claims,
-    /// They neither exist nor come back, and their data is known. A `StatefulSet` would make them anew, and empty.
+    /// Claims that were bound but neither exist nor are being restored. A StatefulSet would
+    /// recreate them empty.
     absent: Claims,
-    /// They exist, and have another volume than then.
+    /// Claims that exist but are bound to a different volume.
     replaced: Claims,
 }
 
-/// Whether a workload starts.
+/// When a restored workload starts.
 #[derive(Debug, PartialEq)]
 pub(super) enum Start {
     Now,
-    /// It has no pods until a person starts it, as this note says. Without a note, it had none before.
+    /// The workload stays stopped until the user follows this note. `None` if it was already
+    /// stopped.
     Later(Option<String>),
-    /// It cannot exist without pods.
+    /// The workload cannot exist without pods, so it is skipped.
     Never(String),
 }
 
@@ -69,12 +72,11 @@ impl Held {
         held
     }
 
-    /// All claims that are or would be without their data.
     pub(super) fn without_data(&self) -> Claims {
         self.empty.union(&self.waiting).cloned().collect()
     }
 
-    /// Which claims of a `StatefulSet` do not exist although their data is known, and what brings them back.
+    /// Returns which claims of a StatefulSet are absent, and how to restore them.
     fn absent_of(&self, object: &Value, id: &Id) -> Option<(String, String)> {
         let claims = used_claims(object, id, &self.absent);
         if id.kind != "StatefulSet" || claims.is_empty() {
@@ -103,7 +105,7 @@ impl Held {
         Some((why, format!("{back} ({command})")))
     }
 
-    /// Why a `StatefulSet` that exists does not get its old content: it would start more pods, on new and empty disks.
+    /// Returns a reason not to revert a StatefulSet if that would add pods on empty disks.
     pub(super) fn more_pods(&self, object: &Value, now: &Value, id: &Id) -> Option<String> {
         let replicas = |set: &Value| set.pointer("/spec/replicas").and_then(Value::as_i64);
         let is_more = replicas(object).unwrap_or(1) > replicas(now).unwrap_or(1);
@@ -126,7 +128,7 @@ impl Held {
         ))
     }
 
-    /// Stops a new workload whose data is not there.
+    /// Stops a new workload if its data is missing.
     pub(super) fn stop(&self, object: &mut Value, id: &Id, wishes: &Wishes) -> Start {
         let find = |claims| used_claim(object, id, claims).map(str::to_string);
         let (why, first) = if let Some(claim) = find(&self.empty) {
@@ -155,7 +157,8 @@ impl Held {
     }
 }
 
-/// Objects that scale a workload, and exist already: what changes each of them so that the workload stays stopped, and the command that ends this.
+/// Returns the existing autoscalers of a workload, each with its ID, a stub object, the patch that
+/// pauses it, and the command that resumes it.
 pub(super) fn scalers_of(
     workload: &Id,
     live: &BTreeMap<Id, Value>,
@@ -174,7 +177,7 @@ pub(super) fn scalers_of(
     held.collect()
 }
 
-/// Claims that have another volume now than then.
+/// Returns the claims that are bound to a different volume than at the restore point.
 pub(super) fn moved(past: &[Value], live: &BTreeMap<Id, Value>) -> Claims {
     let claims = past.iter().map(|object| (Id::of(object), object));
     let claims = claims.filter(|(id, _)| id.is("", "PersistentVolumeClaim"));

@@ -1,4 +1,4 @@
-//! What gives a workload its number of pods, and so would start one that waits for its data.
+//! Keeps autoscalers from starting workloads that wait for data, and prevents unsafe scale-downs.
 
 use crate::plan::object_id::{Id, text};
 use serde_json::{Value, json};
@@ -6,7 +6,7 @@ use text::shell::ShellCommand;
 
 const PAUSED: &str = "autoscaling.keda.sh/paused-replicas";
 
-/// The workload that it scales. `None` if it scales nothing.
+/// Returns the workload that an autoscaler targets, or `None` for other objects.
 pub(super) fn target(scaler: &Value, id: &Id) -> Option<Id> {
     let is_scaler =
         id.is("keda.sh", "ScaledObject") || id.is("autoscaling", "HorizontalPodAutoscaler");
@@ -15,7 +15,7 @@ pub(super) fn target(scaler: &Value, id: &Id) -> Option<Id> {
         "" => default.to_string(),
         own => own.to_string(),
     };
-    // The defaults are those of KEDA.
+    // These are KEDA's defaults.
     let object = json!({
         "apiVersion": or("/apiVersion", "apps/v1"), "kind": or("/kind", "Deployment"),
         "metadata": {"name": text(reference, "/name"), "namespace": id.namespace},
@@ -23,7 +23,11 @@ pub(super) fn target(scaler: &Value, id: &Id) -> Option<Id> {
     is_scaler.then(|| Id::of(&object))
 }
 
-/// What makes it leave a workload at 0 pods, and the command that ends this. `None` if it does so by itself, as a HorizontalPodAutoscaler with at least one pod.
+/// Returns a patch that makes an autoscaler leave its target at 0 replicas, and the command that
+/// undoes it.
+///
+/// Returns `None` if no patch is needed, as for a HorizontalPodAutoscaler with `minReplicas` above
+/// 0.
 pub(super) fn hold(scaler: &Value, id: &Id) -> Option<(Value, String)> {
     let kubectl = |program| {
         ShellCommand::new(program)
@@ -58,7 +62,7 @@ pub(super) fn hold(scaler: &Value, id: &Id) -> Option<(Value, String)> {
     })
 }
 
-/// Gives an object the fields of a patch.
+/// Merges `patch` into `object` recursively.
 pub(super) fn add(object: &mut Value, patch: &Value) {
     match (object, patch) {
         (Value::Object(object), Value::Object(patch)) => {
@@ -70,7 +74,7 @@ pub(super) fn add(object: &mut Value, patch: &Value) {
     }
 }
 
-/// Whether a workload keeps the pods that it has, although it had fewer then.
+/// Returns whether reverting to `object` would be an unsafe scale-down.
 pub(super) fn keeps_pods(object: &Value, live: &Value) -> bool {
     const POLICY: &str = "/spec/persistentVolumeClaimRetentionPolicy/whenScaled";
     let deletes = |set: &Value| text(set, POLICY) == "Delete";
@@ -78,11 +82,11 @@ pub(super) fn keeps_pods(object: &Value, live: &Value) -> bool {
     let (Some(then), Some(now)) = (replicas(object), replicas(live)) else {
         return false;
     };
-    // This policy deletes the volumes of the others. And it may have had none because we ourselves had stopped it, until its data was back.
+    // The `Delete` policy deletes the claims of removed pods. A count of 0 may stem from an earlier
+    // restore that paused the workload.
     then < now && (then == 0 || deletes(object) || deletes(live))
 }
 
-/// Leaves the number of pods as it is.
 pub(super) fn keep_pods(object: &mut Value, live: &Value) {
     if let (Some(spec), Some(now)) = (
         object.get_mut("spec").and_then(Value::as_object_mut),

@@ -1,11 +1,14 @@
-//! Addresses and ports of a Service that another one can have meanwhile.
+//! Handles cluster IPs and node ports that have been allocated to another Service.
 
 use super::kinds::remove;
 use crate::plan::object_id::text;
 use serde_json::Value;
 
-/// The service without what the API server refused, and what a person should know. `fields` are those that it named. `live` is the service as it is, if it exists: it
-/// keeps its own ports then. `None` if they are not the cause.
+/// Returns the Service without the allocation that the API server rejected, and a note for the
+/// user.
+///
+/// `fields` are the field paths in the error. If the Service exists (`live`), it keeps its current
+/// port. Returns `None` if no allocation caused the error.
 #[must_use]
 pub fn without_taken(
     service: &Value,
@@ -67,7 +70,7 @@ pub fn without_taken(
     None
 }
 
-/// The port on the nodes that a service has for a port of its own.
+/// Returns the node port that `service` has for `port`.
 fn node_port(service: &Value, port: &Value) -> Option<Value> {
     let mut ports = service.pointer("/spec/ports")?.as_array()?.iter();
     let is_same = |own: &&Value| {

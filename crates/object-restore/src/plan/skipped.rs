@@ -1,10 +1,10 @@
-//! Objects that controllers make again, or that must not come back.
+//! Decides which objects to skip because controllers recreate them or restoring them is unsafe.
 
 use crate::plan::object_id::Id;
 use crate::plan::options::Wishes;
 use serde_json::Value;
 
-/// They describe the present, or belong to a kubelet.
+/// Kinds that describe current state or belong to a kubelet.
 const OF_THE_MOMENT: [(&str, &str); 10] = [
     ("", "Event"),
     ("events.k8s.io", "Event"),
@@ -18,7 +18,8 @@ const OF_THE_MOMENT: [(&str, &str); 10] = [
     ("certificates.k8s.io", "CertificateSigningRequest"),
 ];
 
-/// Groups whose objects stand for machines, clusters or other things that cost money. A controller could create them once more, or delete them.
+/// Groups whose objects represent machines, clusters or other billable resources, which a
+/// controller could duplicate or delete.
 const WITH_THINGS_BEHIND: [&str; 10] = [
     "cluster.x-k8s.io",
     "crossplane.io",
@@ -32,17 +33,17 @@ const WITH_THINGS_BEHIND: [&str; 10] = [
     "metal3.io",
 ];
 
-/// What is known of other objects.
+/// Lookups of other objects in the plan and the cluster.
 #[derive(Clone, Copy)]
 pub(super) struct Others<'o> {
-    /// Whether the service of this name selects pods.
+    /// Whether the Service with this name has a selector.
     pub(super) has_service_selector: &'o dyn Fn(&Id) -> bool,
-    /// Whether an object exists, or comes back, too.
+    /// Whether an object exists or is being restored.
     pub(super) comes_back: &'o dyn Fn(&Id) -> bool,
     pub(super) is_live: &'o dyn Fn(&Id) -> bool,
 }
 
-/// Why an object does not come back.
+/// Returns why an object is not restored, or `None` if it is.
 pub(super) fn reason(
     object: &Value,
     id: &Id,
@@ -94,17 +95,17 @@ pub(super) fn reason(
             .filter(|reference| reference.get("controller") == Some(&Value::Bool(true)));
         controllers.any(|reference| id.owners(reference).iter().any(is))
     };
-    // A Deployment takes its old ReplicaSets over, and with them its rollout history.
+    // A Deployment adopts its old ReplicaSets, which are its rollout history.
     let is_history = id.is("apps", "ReplicaSet") || id.is("apps", "ControllerRevision");
     let is_made = is_made_by_controllers(id) && !wishes.includes(id);
     if is_of(others.comes_back) && !is_history && is_made {
         return Some("managed by a controller");
     }
-    // One that exists has a history of its own, and may select other pods.
+    // An owner that still exists has its own history and may select other pods.
     if is_history && is_of(others.is_live) && !(others.is_live)(id) {
         return Some("managed by a controller");
     }
-    // Each pod with an ephemeral volume makes the claim of it, and accepts no other.
+    // A pod creates the claim for its ephemeral volume and accepts no other.
     let is_of_pod =
         |reference: &Value| id.owners(reference).iter().any(|owner| owner.is("", "Pod"));
     let mut references = references_of(object);
@@ -119,7 +120,8 @@ fn references_of(object: &Value) -> impl Iterator<Item = &Value> {
     references.and_then(Value::as_array).into_iter().flatten()
 }
 
-/// Kinds that a controller creates as often as it needs them. Other owned objects can hold state, such as a Secret of an operator.
+/// Returns whether controllers recreate this kind on demand. Other owned objects, such as an
+/// operator's Secret, can hold state.
 fn is_made_by_controllers(id: &Id) -> bool {
     [
         ("", "Pod"),

@@ -1,4 +1,4 @@
-//! Whole plans: nothing runs again, and no workload starts without its data.
+//! Tests that complete plans rerun no task and start no workload without its data.
 
 use super::{Action, Id, Item, Plan, Wishes, plan};
 use serde_json::{Value, json};
@@ -99,7 +99,7 @@ fn nothing_scales_up_a_database_that_waits_for_its_data() {
     assert_eq!(paused["autoscaling.keda.sh/paused-replicas"], "0");
     let least = &item(&all_gone, "HorizontalPodAutoscaler").object["spec"]["minReplicas"];
     assert_eq!(*least, 1);
-    // It exists, and would act at once: it is paused first.
+    // An existing autoscaler would act immediately, so it is paused first.
     let with_scaler = planned(&past[..3], &[scaler()], &[], false);
     let place = |kind: &str| with_scaler.items.iter().position(|one| one.id.kind == kind);
     assert!(place("ScaledObject") < place("StatefulSet"));
@@ -107,7 +107,7 @@ fn nothing_scales_up_a_database_that_waits_for_its_data() {
         item(&with_scaler, "ScaledObject").action,
         Action::Patch(_)
     ));
-    // With its data, everything is as it was.
+    // If the data is retained, nothing is paused.
     let kept = planned(
         &[database(), claim("pv-1"), volume("Retain"), scaler()],
         &[],
@@ -157,7 +157,7 @@ fn a_claim_that_was_made_again_is_never_overwritten_with_its_old_volume() {
         );
         assert_eq!(item(&plan, "StatefulSet").object["spec"]["replicas"], 0);
     }
-    // Its old disk is gone: it keeps the new one.
+    // The old disk is gone, so the claim keeps the new one.
     let plan = planned(
         &[claim("pv-1"), volume("Delete")],
         &[claim("new")],
@@ -222,7 +222,7 @@ fn a_database_whose_operator_names_no_owner_waits_for_its_data_too() {
     };
     let waits = planned(&past("postgres-operator"), &[], &[], false);
     assert!(waits.items.iter().all(is_left_out));
-    // The name alone says nothing.
+    // A matching name alone does not imply ownership.
     let other = planned(&past("kubectl-create"), &[], &[], false);
     assert_eq!(item(&other, "postgresql").action, Action::Create);
 }
@@ -258,7 +258,7 @@ fn a_workload_is_not_started_on_another_disk_than_it_had() {
     assert!(is_left_out(database) && database.notes[0].contains("a different volume"));
 }
 
-/// A volume of the second replica, with its claim.
+/// Returns the claim or the volume of the second replica.
 fn second(kind: &str) -> Value {
     let mut object = match kind {
         "claim" => claim("pv-2"),

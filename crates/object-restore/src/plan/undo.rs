@@ -1,9 +1,10 @@
-//! Takes a change back, and only this change.
+//! Undoes a single change to an object while preserving later ones.
 
 use super::scalers::{keep_pods, keeps_pods};
 use serde_json::{Map, Value};
 
-/// The object without what one change did to it. `before` and `after` are its states around the change. A field that has another value by now keeps it.
+/// Returns `live` without the change from `before` to `after`. Fields that have changed again keep
+/// their values.
 #[must_use]
 pub fn undone(before: &Value, after: &Value, live: &Value) -> Value {
     let mut object = live.clone();
@@ -49,7 +50,7 @@ fn set(
     };
 }
 
-/// The value of one field. `None` if there is none.
+/// Returns the value of one field after the undo, or `None` if it is absent.
 fn back(before: Option<&Value>, after: Option<&Value>, live: Option<&Value>) -> Option<Value> {
     if before == after {
         return live.cloned();
@@ -93,7 +94,7 @@ mod tests {
             })
         };
         let (before, after) = (object(2, "old", "1"), object(3, "new", "2"));
-        // Since then, an autoscaler has scaled it, and an operator has renewed the password.
+        // An autoscaler has since scaled it, and an operator has rotated the password.
         let mut live = object(7, "new", "3");
         live["spec"]["containers"][1]["image"] = "c".into();
         let undone = undone(&before, &after, &live);

@@ -1,14 +1,14 @@
-//! What was done to an object, so that it can be undone exactly: only if nobody has changed the object since.
+//! Records a write to an object so that it can be undone if nobody has changed the object since.
 
 use super::order::step;
 use crate::plan::object_id::{Id, text};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-/// Parts of Kubernetes, by the names under which they write. They may go on with an object.
+/// Field managers, mostly Kubernetes components, whose later writes do not block an undo.
 const KUBERNETES: [&str; 8] = [
     "cloud-controller-manager",
-    // It applies our own work, which has a receipt of its own.
+    // Our own writes have their own undo files.
     "etcd-lifeboat",
     "k3s",
     "kube-apiserver",
@@ -20,14 +20,14 @@ const KUBERNETES: [&str; 8] = [
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Done {
-    /// Only its version, kind, namespace and name.
+    /// A stub with only the API version, kind, namespace and name.
     pub object: Value,
     uid: String,
-    /// The `resourceVersion` that it had before. `None` if it did not exist.
+    /// The `resourceVersion` before the write. `None` if the object did not exist.
     pub before: Option<i64>,
-    /// `None` if the answer of the API server was lost.
+    /// The `resourceVersion` after the write. `None` if the response was lost.
     pub after: Option<i64>,
-    /// The entries of `managedFields` of all others than Kubernetes itself.
+    /// The `managedFields` entries of all managers other than Kubernetes itself.
     writers: Vec<Value>,
 }
 
@@ -45,7 +45,6 @@ fn writers(object: &Value) -> Vec<Value> {
 }
 
 impl Done {
-    /// `before` and `after` are the object as it was, and as it is now.
     #[must_use]
     pub fn of(before: Option<&Value>, after: &Value) -> Self {
         Done {
@@ -57,7 +56,7 @@ impl Done {
         }
     }
 
-    /// A write whose answer was lost.
+    /// Records a write whose response was lost.
     #[must_use]
     pub fn unknown(object: &Value) -> Self {
         let mut metadata = Map::new();
@@ -76,7 +75,7 @@ impl Done {
         }
     }
 
-    /// Whether the API server can have written anything.
+    /// Returns whether the write may have changed the object.
     #[must_use]
     pub fn has_changed(&self) -> bool {
         self.after.is_none() || self.before != self.after
@@ -87,7 +86,7 @@ impl Done {
         Id::of(&self.object)
     }
 
-    /// Whether it can need other objects of its namespace, as workloads do.
+    /// Returns whether the object may depend on others in its namespace, as workloads do.
     #[must_use]
     pub fn needs_others(&self) -> bool {
         let workload = Id {
@@ -98,16 +97,13 @@ impl Done {
         step(&self.id()) >= step(&workload)
     }
 
-    /// Whether nobody at all has written to the object since.
+    /// Returns whether this is still the latest write to the object.
     #[must_use]
     pub fn is_last(&self, live: &Value) -> bool {
         self.after.is_some() && version(live) == self.after
     }
 
-    /// Whether a write can be undone. `live` is how the object is now.
-    ///
-    /// # Errors
-    /// Why not.
+    /// Checks that the write can be undone, given the live object. The error is the reason why not.
     pub fn check(&self, live: &Value) -> Result<(), String> {
         let Some(after) = self.after else {
             return Err(
@@ -119,7 +115,7 @@ impl Done {
             return Err("deleted and recreated since the restore".into());
         }
         let now = writers(live);
-        // Without these entries, nobody knows who has written.
+        // Without `managedFields`, later writers cannot be identified.
         let is_untracked = live.pointer("/metadata/managedFields").is_none();
         if version(live) == Some(after) || (now == self.writers && !is_untracked) {
             return Ok(());
@@ -131,7 +127,7 @@ impl Done {
         })
     }
 
-    /// Why a created object stays: data or other objects could go with it.
+    /// Returns why an undo must not delete this object, such as that data would go with it.
     #[must_use]
     pub fn holds_more(&self) -> Option<&'static str> {
         let id = self.id();

@@ -1,4 +1,4 @@
-//! What becomes of the data behind each claim.
+//! Determines what happens to the data behind each PersistentVolumeClaim.
 
 use super::disk;
 use super::kinds::{pod_spec, remove};
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use text::shell::ShellCommand;
 
-/// What a claim remembers of its old binding. With it, a new claim is `Lost` for good.
+/// Annotations from a claim's old binding. A new claim that has them stays `Lost` forever.
 const OF_BINDING: [&str; 5] = [
     "pv.kubernetes.io/bind-completed",
     "pv.kubernetes.io/bound-by-controller",
@@ -17,32 +17,31 @@ const OF_BINDING: [&str; 5] = [
     "volume.kubernetes.io/selected-node",
 ];
 
-/// What becomes of the volume of a claim.
+/// What happens to the volume of a claim.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Volume {
-    /// It had none yet.
+    /// The claim was not bound yet.
     New,
-    /// The claim exists, and nothing else has its data.
+    /// The claim exists, and no other volume holds its data.
     Own,
-    /// Its data is gone: the claim gets a new, empty one.
+    /// The data is lost, so the claim gets a new, empty volume.
     Empty(String),
-    /// It still exists, and is bound again after this change.
+    /// The volume still exists and is bound again after `patch`.
     Kept {
         name: String,
         patch: Option<Value>,
         note: String,
     },
-    /// Its disk was kept, and only the object is missing. It comes back without the uid of the old claim.
+    /// The disk was retained. The PersistentVolume is recreated without the old claim's UID.
     Back { volume: Value },
-    /// A person has to do something before the claim can have its data.
+    /// The user must act before the claim can get its data.
     Waits {
         reason: String,
-        /// The volume whose disk would be deleted.
+        /// The volume whose disk is about to be deleted.
         endangered: Option<String>,
     },
 }
 
-/// The command that saves the disk of a volume.
 fn keep(name: &str) -> ShellCommand {
     let patch = serde_json::json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}});
     ShellCommand::new("kubectl patch pv")
@@ -58,7 +57,7 @@ pub(super) fn is_being_deleted(object: &Value) -> bool {
     object.pointer("/metadata/deletionTimestamp").is_some()
 }
 
-/// The PersistentVolumes of now and of that moment, by their names.
+/// The PersistentVolumes that exist now and those at the restore point, by name.
 #[derive(Debug, Default)]
 pub(super) struct Volumes<'v> {
     pub(super) live: BTreeMap<&'v str, &'v Value>,
@@ -77,7 +76,7 @@ impl<'v> Volumes<'v> {
         }
     }
 
-    /// What becomes of the volume of a claim. `now` is the claim that exists.
+    /// Decides what happens to the volume of `claim`. `now` is the live claim, if any.
     pub(super) fn of(&self, claim: &Value, now: Option<&Value>) -> Volume {
         let Some(now) = now else {
             return self.of_missing(claim);
@@ -141,7 +140,7 @@ impl<'v> Volumes<'v> {
         }
     }
 
-    /// What a person should know of a claim that was made again: its old data is gone. `None` if it has the same volume.
+    /// Returns a warning if a claim was recreated and its original data is lost.
     pub(super) fn lost_of(&self, claim: &Value, now: &Value) -> Option<String> {
         let (name, new) = (
             text(claim, "/spec/volumeName"),
@@ -171,7 +170,7 @@ impl<'v> Volumes<'v> {
         }
     }
 
-    /// Two pods must not write to one filesystem.
+    /// Blocks the restore if another volume uses the disk: two pods must not share a filesystem.
     fn in_use(&self, name: &str, volume: &Value) -> Option<Volume> {
         let then = |name: &str| self.past.get(name).copied();
         let holder = disk::holder(volume, self.live.values().copied(), &then)?;
@@ -186,7 +185,7 @@ impl<'v> Volumes<'v> {
         })
     }
 
-    /// The object of the volume does not exist. Its disk can.
+    /// Handles a deleted PersistentVolume, whose disk may still exist.
     pub(super) fn of_lost(&self, name: &str) -> Volume {
         let Some(volume) = self.past.get(name) else {
             return Volume::Waits {
@@ -257,7 +256,7 @@ fn of_live(claim: &Value, name: &str, volume: &Value) -> Volume {
             Some(json!({"spec": {"claimRef": free}})),
             format!("data preserved: volume {name} still exists and will be bound to this PVC"),
         ),
-        // Its driver has not deleted the disk yet, and does not if the policy changes.
+        // The driver has not deleted the disk yet, and will not once the policy changes.
         (true, false) => (
             Some(json!({"spec": {"claimRef": free, "persistentVolumeReclaimPolicy": "Retain"}})),
             format!(
@@ -274,7 +273,8 @@ fn of_live(claim: &Value, name: &str, volume: &Value) -> Volume {
     }
 }
 
-/// The volumes of claims that do not exist any more, and whose disks can still exist: their policy may have changed after that moment.
+/// Returns the deleted volumes whose disks may still exist, because their reclaim policy may have
+/// changed after the restore point.
 #[must_use]
 pub fn volumes_in_question(past: &[Value], live: &BTreeMap<Id, Value>) -> BTreeSet<String> {
     let of_kind = |kind: &'static str| {
@@ -293,7 +293,7 @@ pub fn volumes_in_question(past: &[Value], live: &BTreeMap<Id, Value>) -> BTreeS
         .collect()
 }
 
-/// Makes a claim bind again, or get a new volume.
+/// Clears a claim's old binding so that it binds again or gets a new volume.
 pub(super) fn prepare_claim(claim: &mut Value, volume: &Volume) {
     remove_annotations(claim, &OF_BINDING);
     if matches!(volume, Volume::New | Volume::Empty(_)) {
@@ -301,7 +301,8 @@ pub(super) fn prepare_claim(claim: &mut Value, volume: &Volume) {
     }
 }
 
-/// Gives a claim the volume that it has now. Nobody can change it, and without its binding the claim would be `Lost`.
+/// Copies the live binding onto a claim. The binding is immutable, and without it the claim would
+/// be `Lost`.
 pub(super) fn keep_binding(claim: &mut Value, now: &Value) {
     remove_annotations(claim, &OF_BINDING);
     if let (Some(claim), Some(spec)) = (claim.as_object_mut(), now.get("spec")) {
@@ -321,14 +322,12 @@ pub(super) fn keep_binding(claim: &mut Value, now: &Value) {
     }
 }
 
-/// Whether a workload uses a claim of its namespace.
 #[must_use]
 pub fn uses_claim(workload: &Value, claim: &Id) -> bool {
     let claims = BTreeSet::from([(claim.namespace.clone(), claim.name.clone())]);
     used_claim(workload, &Id::of(workload), &claims).is_some()
 }
 
-/// The first of these claims that a workload uses.
 pub(super) fn used_claim<'c>(
     workload: &Value,
     id: &Id,
@@ -337,7 +336,7 @@ pub(super) fn used_claim<'c>(
     used_claims(workload, id, claims).into_iter().next()
 }
 
-/// Those of these claims that a workload uses.
+/// Returns those of `claims` that a workload mounts.
 pub(super) fn used_claims<'c>(
     workload: &Value,
     id: &Id,
@@ -350,7 +349,7 @@ pub(super) fn used_claims<'c>(
         .collect();
     let templates = workload.pointer("/spec/volumeClaimTemplates");
     let templates = templates.and_then(Value::as_array).into_iter().flatten();
-    // The claims of a StatefulSet are TEMPLATE-NAME-NUMBER.
+    // A StatefulSet names its claims TEMPLATE-NAME-ORDINAL.
     let templates: Vec<_> = templates
         .filter(|_| id.kind == "StatefulSet")
         .map(|template| format!("{}-{}-", text(template, "/metadata/name"), id.name))
@@ -455,7 +454,7 @@ mod tests {
         );
         let free = fate(None, &[volume("new", "Retain", "b")], &past);
         assert!(matches!(free, Volume::Back { .. }), "{free:?}");
-        // They shared it at that moment, too.
+        // The volumes already shared the disk at the restore point.
         let both = [volume("pv", "Retain", "a"), volume("new", "Retain", "a")];
         let shared = fate(None, &both[1..], &both);
         assert!(matches!(shared, Volume::Back { .. }), "{shared:?}");

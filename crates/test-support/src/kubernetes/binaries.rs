@@ -1,14 +1,14 @@
-//! Where real Kubernetes programs are on this machine.
+//! Locates the Kubernetes binaries that tests run.
 
 pub use crate::tools::{HELM, PROVISIONER, STREAMS, require_tool, tool};
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Environment variable: a folder with control-plane programs. Other projects use the same variable.
+/// Environment variable: a directory with control-plane binaries, as in other projects.
 pub const ASSETS: &str = "KUBEBUILDER_ASSETS";
 
-/// The programs of a control plane, by their names.
+/// The names of the required binaries.
 pub const PROGRAMS: [&str; 4] = [
     "kube-apiserver",
     "kube-controller-manager",
@@ -29,10 +29,9 @@ impl fmt::Display for Version {
     }
 }
 
-/// The programs of one version.
+/// The binaries of one Kubernetes version.
 #[derive(Debug, Clone)]
 pub struct Binaries {
-    /// Minor version, as the programs show it.
     pub version: Version,
     dir: PathBuf,
 }
@@ -43,21 +42,20 @@ impl Binaries {
         self.dir.join(name)
     }
 
-    /// The folder with all of [`PROGRAMS`].
     #[must_use]
     pub fn dir(&self) -> &Path {
         &self.dir
     }
 }
 
-/// The cache folder for Kubernetes programs that were built for tests.
+/// Returns the cache of Kubernetes binaries built for tests.
 #[must_use]
 pub fn cache_dir() -> PathBuf {
     let etcd = crate::etcd_binaries::cache_dir();
     etcd.with_file_name("kubernetes")
 }
 
-/// Finds the programs of a version: in the folder that the environment names, in `PATH`, in the cache.
+/// Finds the binaries of a version in [`ASSETS`], `PATH` or the cache, in that order.
 #[must_use]
 pub fn find(version: Version) -> Option<Binaries> {
     let named = std::env::var_os(ASSETS).map(PathBuf::from);
@@ -69,7 +67,7 @@ pub fn find(version: Version) -> Option<Binaries> {
         .find_map(|dir| in_dir(&dir, version))
 }
 
-/// The programs of a version in one folder, if all of them are there.
+/// Returns the binaries in `dir` if they are complete and of this version.
 #[must_use]
 pub fn in_dir(dir: &Path, version: Version) -> Option<Binaries> {
     let all = PROGRAMS.iter().all(|name| dir.join(name).is_file());
@@ -85,7 +83,7 @@ pub fn in_dir(dir: &Path, version: Version) -> Option<Binaries> {
         })
 }
 
-/// The newest version on this machine. If there is none, skips the test and returns `None`.
+/// Returns the newest available version. Skips the test and returns `None` if there is none.
 #[must_use]
 pub fn require() -> Option<Binaries> {
     let found = VERSIONS.into_iter().find_map(find);

@@ -1,4 +1,4 @@
-//! A cluster that tests start, inspect, break and repair. It ends when the value is dropped.
+//! Runs a Kubernetes cluster that tests can inspect, break and repair.
 
 use super::binaries::{Binaries, STREAMS, tool};
 use super::container::Spawner;
@@ -33,43 +33,39 @@ pub(super) const APISERVER: &str = "kube-apiserver";
 const CONTROLLER_MANAGER: &str = "kube-controller-manager";
 const SCHEDULER: &str = "kube-scheduler";
 
-/// What a cluster is made of.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// Control-plane nodes, each with a member of etcd.
+    /// The number of control-plane nodes, each with an etcd member.
     pub nodes: usize,
-    /// Kubernetes' own programs.
     pub kubernetes: Binaries,
-    /// Programs of etcd, the same version on each node.
     pub etcd: EtcdBinaries,
-    /// Whether it looks like OpenShift.
+    /// The OpenShift APIs to imitate, if any.
     pub openshift: Option<Flavour>,
     /// The images that its nodes have.
     pub images: Images,
-    /// More flags of each member of etcd.
+    /// Additional flags for each etcd member.
     pub etcd_flags: Vec<String>,
 }
 
-/// A node of a cluster.
 #[derive(Debug, Clone)]
 pub struct NodePlace {
     /// Name of the Node object, such as `node-1`.
     pub name: String,
-    /// The folder that stands for the root directory of the node.
+    /// The directory that stands in for the node's root.
     pub root: PathBuf,
     /// URL for clients of the node's etcd member.
     pub etcd_endpoint: String,
 }
 
-/// A running cluster; dropping it ends everything and removes its files.
+/// A running cluster. Dropping it stops everything and removes its files.
 pub struct Cluster {
-    // In the order in which they are dropped, so that no part writes to one that has already ended.
+    // Fields are in drop order, so that no component writes to one that has stopped.
     pub(super) kubelets: BTreeMap<String, Kubelet>,
     pub(super) parts: BTreeMap<&'static str, Part>,
     pub(super) members: BTreeMap<String, Server>,
     pub(super) links: BTreeMap<String, Link>,
     pub(super) contexts: BTreeMap<String, Arc<Context>>,
-    // Reserved also while the servers that use them are down.
+    // The ports stay reserved while their servers are down.
     ports: Vec<ReservedPort>,
     pub(super) kubeconfig: PathBuf,
     pub(super) kubectl: PathBuf,
@@ -83,10 +79,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts a cluster, and waits until it is ready.
-    ///
-    /// # Panics
-    /// If it does not become ready.
+    /// Starts a cluster and waits until it is ready.
     #[must_use]
     pub fn start(options: &Options) -> Cluster {
         let start = Instant::now();
@@ -175,7 +168,7 @@ impl Cluster {
 
     pub(super) fn wait_for_the_api_server(&mut self) {
         let deadline = Instant::now() + READY_WITHIN;
-        // Ready also means that the built-in roles exist. The other programs cannot start without them.
+        // Readiness implies that the built-in roles exist, which the other components need.
         while !self.is_ready() {
             let alive = self.parts.get_mut(APISERVER).is_some_and(Part::is_running);
             assert!(
@@ -195,7 +188,7 @@ impl Cluster {
         self.runtime.block_on(answer).is_ok_and(|text| text.is_ok())
     }
 
-    /// The last 20 lines of a part's log.
+    /// Returns the last 20 lines of a component's log.
     #[must_use]
     pub fn log_end(&self, part: &str) -> String {
         const LINES: usize = 20;
@@ -290,25 +283,24 @@ impl Cluster {
         nodes.iter().filter(ready).count()
     }
 
-    /// How long it took until it was ready.
     #[must_use]
     pub fn started_in(&self) -> Duration {
         self.started_in
     }
 
-    /// The folder with the certificates, logs and pods of the cluster.
+    /// Returns the directory with the cluster's certificates, logs and pods.
     #[must_use]
     pub fn dir(&self) -> &Path {
         self.dir.path()
     }
 
-    /// A kubeconfig with all rights, whose connection is never cut.
+    /// Returns an admin kubeconfig whose connection is never cut.
     #[must_use]
     pub fn kubeconfig(&self) -> &Path {
         &self.kubeconfig
     }
 
-    /// A kubeconfig with all rights for a program outside of the cluster. Its connection can be cut as `outside`.
+    /// Returns an admin kubeconfig whose connection can be cut with the target `outside`.
     #[must_use]
     pub fn outside_kubeconfig(&self) -> PathBuf {
         let mut identity = Identity::admin();
@@ -331,13 +323,12 @@ impl Cluster {
         self.pki.token_kubeconfig("with-token", token, port)
     }
 
-    /// A client with all rights.
+    /// Returns an admin client.
     #[must_use]
     pub fn client(&self) -> kube::Client {
         self.client.clone()
     }
 
-    /// Runs a future on the runtime of the cluster.
     pub fn block_on<F: Future>(&self, future: F) -> F::Output {
         self.runtime.block_on(future)
     }
@@ -353,13 +344,13 @@ impl Cluster {
         self.members.iter().map(place).collect()
     }
 
-    /// The member of etcd that is on a node.
+    /// Returns the etcd member on a node.
     #[must_use]
     pub fn member(&self, node: &str) -> &Server {
         &self.members[node]
     }
 
-    /// The requests of a service account to the API server so far, as audit events.
+    /// Returns the audit events for a service account's requests so far.
     #[must_use]
     pub fn asked_by(&self, namespace: &str, account: &str) -> Vec<Value> {
         let user = format!("system:serviceaccount:{namespace}:{account}");
@@ -370,13 +361,13 @@ impl Cluster {
             .collect()
     }
 
-    /// Adds an image to those that its nodes have.
+    /// Makes an image available on all nodes.
     pub fn add_image(&self, name: &str, image: super::image::Image) {
         let mut images = self.images.lock().unwrap();
         *images = std::mem::take(&mut *images).with(name, image);
     }
 
-    /// What a container has printed since its last start, or `None` if the container does not exist any more.
+    /// Returns a container's output since its last start, or `None` if the container is gone.
     #[must_use]
     pub fn logs(&self, namespace: &str, pod: &str, container: &str) -> Option<String> {
         let pods: Api<k8s_openapi::api::core::v1::Pod> =
@@ -406,7 +397,7 @@ impl Drop for Cluster {
         for kubelet in self.kubelets.values_mut() {
             kubelet.crash();
         }
-        // Wait until the containers have ended and do not use their directories any more.
+        // Let the containers exit and release their directories.
         std::thread::sleep(Duration::from_millis(100));
     }
 }
@@ -415,7 +406,6 @@ fn port_of(url: &str) -> u16 {
     url.rsplit(':').next().unwrap().parse().unwrap()
 }
 
-/// A client with the identity of a kubeconfig.
 pub async fn client_of(kubeconfig: &Path) -> kube::Client {
     let kubeconfig = Kubeconfig::read_from(kubeconfig).unwrap();
     let options = KubeConfigOptions::default();
@@ -430,7 +420,7 @@ fn audit_log(dir: &Path) -> PathBuf {
     dir.join("audit.log")
 }
 
-/// What pods ask for is written down, and nothing else.
+/// Writes an audit policy that logs only requests from pods.
 fn audit_policy(dir: &Path) -> String {
     let path = dir.join("audit-policy.yaml");
     let policy = "apiVersion: audit.k8s.io/v1
@@ -452,7 +442,7 @@ fn flags(flags: &[(&str, String)]) -> Vec<String> {
         .collect()
 }
 
-/// The programs of the control plane; the API server is started, the others follow when it is ready.
+/// Creates the control-plane components and starts only the API server.
 fn start_parts(
     options: &Options,
     dir: &ScratchDir,
@@ -500,12 +490,12 @@ fn start_parts(
         ("kubelet-preferred-address-types", "InternalIP".into()),
         ("authorization-mode", "Node,RBAC".into()),
         ("service-cluster-ip-range", SERVICE_RANGE.into()),
-        // No program uses the address of the service: pods get the port in their environment.
+        // Nothing uses the Service address: pods get the port from their environment.
         ("endpoint-reconciler-type", "none".into()),
         ("allow-privileged", "true".into()),
         ("enable-admission-plugins", plugins.into()),
         ("profiling", "false".into()),
-        // Nobody overloads it.
+        // Tests do not overload the API server.
         ("enable-priority-and-fairness", "false".into()),
         ("audit-policy-file", audit_policy(dir.path())),
         (
@@ -523,7 +513,7 @@ fn start_parts(
         ("kubeconfig", manager_config.clone()),
         ("authentication-kubeconfig", manager_config.clone()),
         ("authorization-kubeconfig", manager_config),
-        // Nobody asks it anything, and a port could be taken before it has it.
+        // Nothing connects to it, and a port could be taken before it binds.
         ("secure-port", "0".into()),
         ("root-ca-file", file("ca.crt")),
         (
@@ -543,7 +533,7 @@ fn start_parts(
         ("kubeconfig", scheduler_config.clone()),
         ("authentication-kubeconfig", scheduler_config.clone()),
         ("authorization-kubeconfig", scheduler_config),
-        // Nobody asks it anything, and a port could be taken before it has it.
+        // Nothing connects to it, and a port could be taken before it binds.
         ("secure-port", "0".into()),
         ("leader-elect", "false".into()),
         ("profiling", "false".into()),

@@ -1,4 +1,4 @@
-//! Another client that writes to an object again and again.
+//! Simulates another client that keeps writing to an object.
 
 use kube::api::{Api, DynamicObject, Patch, PatchParams};
 use kube::core::{ApiResource, GroupVersionKind};
@@ -16,7 +16,6 @@ const NUMBER: &str = "$N";
 pub struct Object<'o> {
     /// API group and version, such as `apps/v1`, or only the version, such as `v1`.
     pub api_version: &'o str,
-    /// Kind of the object, such as `DaemonSet`.
     pub kind: &'o str,
     /// `None` for a cluster-scoped object.
     pub namespace: Option<&'o str>,
@@ -31,8 +30,8 @@ pub struct ConflictingWriter {
 }
 
 impl ConflictingWriter {
-    /// Starts to merge a patch into an object, fifty times a second; `$N` in it becomes another number each time.
-    /// Must be called in a Tokio runtime.
+    /// Starts merge-patching an object 50 times a second, replacing `$N` in the patch with a
+    /// counter. Must be called in a Tokio runtime.
     #[must_use]
     pub fn start(client: kube::Client, object: &Object<'_>, patch: &Value) -> ConflictingWriter {
         let (group, version) = object

@@ -1,5 +1,5 @@
-//! A container that is a process: a root directory of its own, with mounts that only it sees, and the
-//! capabilities that its pod asks for. Network, processes and users are this machine's.
+//! Runs a container as a process with its own root directory, mounts and capabilities. It shares
+//! the host's network, PIDs and users.
 
 use super::image::Image;
 use std::path::{Path, PathBuf};
@@ -7,8 +7,10 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::mpsc;
 use tokio::sync::oneshot;
 
-/// Makes the mounts in a mount namespace of its own, and becomes the container's program. Its arguments: the
-/// root directory, how it is mounted, then source, target and mode of each mount, `--`, and the command.
+/// Sets up the mounts in a private mount namespace and executes the container's command.
+///
+/// Arguments: the root directory and its mode, the source, target and mode of each mount, `--`, and
+/// the command.
 const SETUP: &str = r#"
 set -e
 root=$1 root_mode=$2
@@ -30,7 +32,7 @@ shift
 exec "$@"
 "#;
 
-/// A file or a directory of the machine in a container.
+/// A host file or directory mounted in a container.
 #[derive(Debug, Clone)]
 pub(super) struct Mount {
     pub(super) source: PathBuf,
@@ -39,10 +41,9 @@ pub(super) struct Mount {
     pub(super) read_only: bool,
 }
 
-/// What a container is started with.
 #[derive(Debug, Clone)]
 pub(super) struct Launch {
-    /// Its root directory, which is empty at first.
+    /// The root directory, initially empty.
     pub(super) root: PathBuf,
     pub(super) read_only_root: bool,
     pub(super) image: Image,
@@ -90,7 +91,7 @@ impl Launch {
         }
         if let Some(capabilities) = &self.capabilities {
             let mut set = String::from("-all");
-            // What the start itself needs is on top.
+            // Add the capabilities that the launch itself needs.
             let own = ["SYS_CHROOT", "SETUID", "SETGID"];
             let own = own.iter().take(if self.user.is_some() { 3 } else { 1 });
             for name in capabilities.iter().map(String::as_str).chain(own.copied()) {
@@ -119,12 +120,12 @@ impl Launch {
     }
 }
 
-/// What an image has in a container's root directory.
+/// Prepares a container's root directory and returns the mounts for its image.
 fn image_mounts(image: &Image, root: &Path) -> std::io::Result<Vec<Mount>> {
     for dir in ["tmp", "var/tmp", "etc"] {
         std::fs::create_dir_all(root.join(dir))?;
     }
-    // As every kubelet makes it.
+    // Every kubelet provides this file.
     std::fs::write(
         root.join("etc/hosts"),
         "127.0.0.1 localhost\n::1 localhost\n",
@@ -173,7 +174,7 @@ pub(super) struct Running {
     pub(super) ended: oneshot::Receiver<i32>,
 }
 
-/// Starts processes from one thread that stays: they end with the thread that started them.
+/// Spawns processes from one long-lived thread, because they die with the thread that spawned them.
 #[derive(Clone)]
 pub(super) struct Spawner(mpsc::Sender<Order>);
 
@@ -191,7 +192,7 @@ impl Spawner {
         Spawner(sender)
     }
 
-    /// Starts a container; blocks for the moment that it takes.
+    /// Starts a container, blocking briefly.
     pub(super) fn launch(&self, launch: &Launch) -> std::io::Result<Running> {
         let no_spawner = || std::io::Error::other("the cluster has ended");
         let (answer, child) = mpsc::channel();

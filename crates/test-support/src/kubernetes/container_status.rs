@@ -1,4 +1,4 @@
-//! The status of a container, and its form in a pod's status.
+//! Tracks the status of a container and renders it for the pod status.
 
 use serde_json::{Value, json};
 

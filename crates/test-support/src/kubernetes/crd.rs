@@ -1,4 +1,4 @@
-//! CRDs of others, with the fields that a test needs.
+//! Builds minimal third-party CRDs for tests.
 
 use serde_json::{Value, json};
 
@@ -8,14 +8,14 @@ pub fn any_fields() -> Value {
     json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true})
 }
 
-/// `SecurityContextConstraints`, which is all that `MicroShift` has of `OpenShift`.
+/// Returns the `SecurityContextConstraints` CRD, the only OpenShift API in MicroShift.
 #[must_use]
 pub fn constraints() -> Value {
     let kind = "SecurityContextConstraints";
     crd("security.openshift.io/v1", kind, any_fields())
 }
 
-/// The CRD of objects that are in no namespace. `api_version` is group and version.
+/// Returns a cluster-scoped CRD. `api_version` is `GROUP/VERSION`.
 #[must_use]
 pub fn crd(api_version: &str, kind: &str, schema: Value) -> Value {
     let (group, version) = api_version.split_once('/').unwrap_or((api_version, "v1"));

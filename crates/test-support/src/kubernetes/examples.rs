@@ -1,4 +1,4 @@
-//! Examples of everything that Kubernetes stores.
+//! Loads an example of every resource that Kubernetes stores.
 
 use super::binaries;
 use crate::requirement::skip;
@@ -6,20 +6,16 @@ use serde_json::Value;
 use std::path::Path;
 use std::process::Command;
 
-/// An object of a kind.
 #[derive(Debug, Clone)]
 pub struct Example {
     pub api_version: String,
-    /// The plural.
+    /// The plural resource name.
     pub resource: String,
-    /// Without its version and kind.
+    /// The JSON, without `apiVersion` and `kind`.
     pub object: Vec<u8>,
 }
 
-/// Kubernetes' own example of each kind that it stores. They are in its sources, which Go's registry has.
-///
-/// # Panics
-/// The sources are not as expected.
+/// Extracts the examples from the Kubernetes sources, fetched with `go mod download`.
 #[must_use]
 pub fn upstream_examples() -> Option<Vec<Example>> {
     let version = binaries::require()?.version;
@@ -35,7 +31,7 @@ pub fn upstream_examples() -> Option<Vec<Example>> {
     let source: Value = serde_json::from_slice(&output.stdout).unwrap();
     let source = Path::new(source["Dir"].as_str().unwrap());
     let text = std::fs::read_to_string(source.join("test/integration/etcd/data.go")).unwrap();
-    // Go puts these together.
+    // The Go source concatenates these strings.
     let text = text.replace("` + image + `", "web:1");
     let mut all = Vec::new();
     for part in text.split("gvr(\"").skip(1) {

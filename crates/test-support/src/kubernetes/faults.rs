@@ -1,32 +1,33 @@
-//! Breaks parts of a cluster, and repairs them.
+//! Injects and repairs faults in a test cluster.
 
 use super::cluster::{APISERVER, Cluster};
 
-/// What can be done to a part of a cluster.
+/// A fault or repair to apply to a component.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
-    /// Kills the part, as in a crash.
+    /// Kills the component.
     Stop,
-    /// Starts a part that was stopped.
+    /// Starts a stopped component.
     Start,
-    /// Kills the part and starts it again.
+    /// Kills and restarts the component.
     Restart,
     /// Suspends the process with SIGSTOP. It still exists.
     Freeze,
     /// Continues a suspended process.
     Thaw,
-    /// Cuts the connection to the API server. For an etcd member, cuts the API server's connection to the member.
+    /// Cuts the connection to the API server. For an etcd member, cuts the API server's connection
+    /// to it.
     Cut,
     /// Repairs a connection that was cut, or frees the space of a disk that was filled.
     Heal,
     /// Fills a disk until no byte is free. Only for nodes with kubelets.
     Fill,
-    /// Makes a disk read-only, as the kernel does after an error of the disk. Only for nodes with kubelets.
+    /// Makes a disk read-only, as after an I/O error. Only for nodes with kubelets.
     MakeReadOnly,
 }
 
 impl Cluster {
-    /// The state of each part, and the connections that are cut.
+    /// Returns the state of each component and the connections that are cut.
     pub fn status(&mut self) -> Vec<(String, String)> {
         let mut all = Vec::new();
         for (name, part) in &mut self.parts {
@@ -52,8 +53,8 @@ impl Cluster {
         all
     }
 
-    /// Breaks or repairs a part: `kube-apiserver`, `kube-controller-manager`, `kube-scheduler`, `etcd/NODE`,
-    /// `node/NODE`, and to cut off also `kubelet/NODE`, `pods/NODE` and `outside`.
+    /// Applies a fault to `kube-apiserver`, `kube-controller-manager`, `kube-scheduler`,
+    /// `etcd/NODE` or `node/NODE`. `kubelet/NODE`, `pods/NODE` and `outside` can also be cut off.
     pub fn fault(&mut self, fault: Fault, target: &str) -> Result<(), String> {
         if matches!(fault, Fault::Fill | Fault::MakeReadOnly) {
             return Err("only nodes with kubelets have disks of their own".into());
@@ -117,7 +118,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// A node with everything on it: its containers, its kubelet, its member of etcd.
+    /// Applies a fault to a node's containers, kubelet and etcd member.
     fn fault_of_node(&mut self, fault: Fault, name: &str) -> Result<(), String> {
         if matches!(fault, Fault::Freeze | Fault::Thaw) {
             return Err("a node is stopped and started, and not frozen".into());
@@ -149,7 +150,6 @@ impl Cluster {
     }
 }
 
-/// Whether a process runs or is frozen.
 fn process_state(pid: u32) -> String {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     let state = stat

@@ -1,25 +1,25 @@
-//! What stands for a container image: programs of this machine.
+//! Simulates container images with files from the host.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-/// The image with everything that this machine has in its system directories, for shell scripts.
+/// An image with the host's system directories, for shell scripts.
 pub const HOST_IMAGE: &str = "lifeboat.test/host";
 
-/// What a container of an image finds in its root directory.
+/// The contents of a container's root directory.
 #[derive(Debug, Clone)]
 pub struct Image {
-    /// A program, and where it is in the image.
+    /// A binary and its path in the image.
     pub(super) program: Option<(PathBuf, String)>,
-    /// Whether this machine's own system directories are there.
+    /// Whether the host's system directories are included.
     pub(super) system: bool,
-    /// Other directories of this machine, and where they are in the image.
+    /// Other host directories and their paths in the image.
     pub(super) directories: Vec<(PathBuf, String)>,
     pub(super) env: Vec<(String, String)>,
 }
 
 impl Image {
-    /// One static program and nothing else, as in an image from scratch. In the image it is called as the image.
+    /// Creates a scratch image with one static binary, which is named after the image.
     #[must_use]
     pub fn of_program(program: &Path) -> Image {
         Image {
@@ -30,7 +30,7 @@ impl Image {
         }
     }
 
-    /// This machine's own system directories.
+    /// Creates an image with the host's system directories.
     #[must_use]
     pub fn of_system() -> Image {
         Image {
@@ -41,7 +41,7 @@ impl Image {
         }
     }
 
-    /// Adds this machine's system directories, for a program that needs libraries.
+    /// Adds the host's system directories, for a dynamically linked binary.
     #[must_use]
     pub fn with_system(mut self) -> Image {
         self.system = true;
@@ -85,7 +85,7 @@ impl Default for Images {
 }
 
 impl Images {
-    /// Adds an image. Its program is in the root directory, under the last part of the image's name.
+    /// Adds an image. Its binary is placed in `/`, named after the last segment of `name`.
     #[must_use]
     pub fn with(mut self, name: &str, mut image: Image) -> Images {
         let last = name.rsplit('/').next().unwrap_or(name);

@@ -55,7 +55,8 @@ impl Cluster {
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
-    /// Applies objects. The API server lists a custom resource some moments before it creates one.
+    /// Applies a manifest. Retries because the API server lists a custom resource in discovery
+    /// shortly before it accepts one.
     pub fn apply(&self, manifest: &str) {
         let path = self.dir().join("manifest.yaml");
         std::fs::write(&path, manifest).unwrap();

@@ -1,9 +1,8 @@
-//! A kubelet whose containers are processes: for each pod that is bound to its node it starts what the pod says
-//! and reports what comes of it. It speaks with the node's own identity, so that the API server lets it do no
-//! more than a real one.
+//! Simulates a kubelet that runs containers as processes.
 //!
-//! It knows only what the pods of etcd-lifeboat have: containers without probes, limits and a network of their own, and volumes that are paths of
-//! the node, PersistentVolumeClaims or projected. Restarts back off from 1 s to 30 s, quicker than a real one's.
+//! It uses the node's identity, so it has no more permissions than a real kubelet. It supports only
+//! what etcd-lifeboat's pods need: host-network containers without probes or limits, and hostPath,
+//! PVC and projected volumes. Restarts back off from 1 s to 30 s, faster than in a real kubelet.
 
 use super::node_context::Context;
 use super::part::Part;
@@ -19,7 +18,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-/// A kubelet; aborting its tasks leaves its containers alone, as when a real one stops.
+/// A simulated kubelet. As with a real one, stopping its tasks leaves containers running.
 pub(super) struct Kubelet {
     tasks: Vec<JoinHandle<()>>,
     streams: Part,
@@ -28,7 +27,7 @@ pub(super) struct Kubelet {
 
 impl Kubelet {
     pub(super) fn start(context: Arc<Context>, mut streams: Part) -> Self {
-        // If this program was not built, logs and commands are not available.
+        // Without this binary, logs and exec are unavailable.
         if streams.is_there() {
             streams.start_again();
         }
@@ -42,7 +41,7 @@ impl Kubelet {
         }
     }
 
-    /// Ends it and all its containers, as when a node loses its power.
+    /// Kills the kubelet and all its containers, as in a power failure.
     pub(super) fn crash(&mut self) {
         for task in self.tasks.drain(..) {
             task.abort();
@@ -79,7 +78,7 @@ async fn run_pods(context: Arc<Context>, kill: Arc<watch::Sender<bool>>) {
                     worker.send_replace(Wish::Kill);
                 }
             }
-            // The watch tries again.
+            // The watcher retries.
             Err(_) => {}
         }
     }

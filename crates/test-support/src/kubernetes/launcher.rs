@@ -1,4 +1,4 @@
-//! One container of a pod: its environment and mounts, its starts and restarts, its termination message.
+//! Runs one container of a pod, handling its environment, mounts, restarts and termination message.
 
 use super::container::{Launch, Mount};
 use super::container_status::{State, Status, Terminated, now};
@@ -18,7 +18,6 @@ const MESSAGE_BYTES: usize = 4096;
 const LOG_MESSAGE_BYTES: usize = 2048;
 const LOG_MESSAGE_LINES: usize = 80;
 
-/// Runs one container with its restarts.
 pub(super) struct Launcher {
     pub(super) context: Arc<Context>,
     pub(super) pod: Pod,
@@ -28,7 +27,7 @@ pub(super) struct Launcher {
     pub(super) again: fn(i32) -> bool,
     pub(super) status: Status,
     pub(super) told: tokio::sync::mpsc::UnboundedSender<(String, Status)>,
-    /// Whether nothing is to be started any more.
+    /// Set when the container must not be started again.
     pub(super) stop: tokio::sync::watch::Receiver<bool>,
 }
 
@@ -56,7 +55,7 @@ impl Launcher {
             let launched = match self.launch() {
                 Ok(launch) => {
                     let spawner = self.context.spawner.clone();
-                    // One thread starts all containers, and each start takes only a moment.
+                    // One thread starts all containers, and each start is quick.
                     spawner
                         .launch(&launch)
                         .map(|running| (launch, running))
@@ -73,7 +72,7 @@ impl Launcher {
             };
             let started = now();
             self.status.pid = Some(running.pid);
-            // For the program that runs commands in the container.
+            // The streaming server reads this to exec in the container.
             let _ = std::fs::write(self.dir.join("pid"), running.pid.to_string());
             self.status.state = State::Running {
                 since: started.clone(),
@@ -105,7 +104,7 @@ impl Launcher {
         }
     }
 
-    /// The termination message of the container, or the end of its log if it failed and the pod wants that.
+    /// Returns the termination message, or the tail of the log for `FallbackToLogsOnError`.
     fn message(&self, code: i32, log: &Path) -> String {
         let words = std::fs::read(self.dir.join("termination-log")).unwrap_or_default();
         if !words.is_empty() {
@@ -186,7 +185,7 @@ impl Launcher {
         })
     }
 
-    /// The environment, in the order in which it is written, with what each pod gets.
+    /// Returns the standard variables, followed by the container's own in order.
     fn env(&self) -> Result<Vec<(String, String)>, String> {
         let host = match self.context.only_ipv6.load(Ordering::Relaxed) {
             true => "::1",
@@ -221,14 +220,15 @@ impl Launcher {
     }
 }
 
-/// The remaining capabilities if the container drops all. If it drops only some, returns `None` and all stay.
+/// Returns the added capabilities if the container drops `ALL`. Otherwise returns `None`, which
+/// keeps all.
 fn capabilities(context: &SecurityContext) -> Option<Vec<String>> {
     let capabilities = context.capabilities.as_ref()?;
     let dropped = capabilities.drop.iter().flatten().any(|name| name == "ALL");
     dropped.then(|| capabilities.add.clone().unwrap_or_default())
 }
 
-/// A word with each `$(NAME)` replaced.
+/// Expands each `$(NAME)` in `word`.
 fn expanded(word: &str, env: &[(String, String)]) -> String {
     env.iter().fold(word.into(), |word, (name, value)| {
         word.replace(&format!("$({name})"), value)

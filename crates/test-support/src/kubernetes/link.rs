@@ -1,4 +1,4 @@
-//! A connection to a server that can be cut. It does not change the data.
+//! Provides a transparent TCP proxy whose connections can be cut.
 
 use std::net::{Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -6,14 +6,14 @@ use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
-/// Listens on a port of its own, of IPv4 and where possible also of IPv6, and passes everything on.
+/// A proxy on its own IPv4 port, and on IPv6 where available.
 pub(super) struct Link {
     port: u16,
     open: Arc<watch::Sender<bool>>,
 }
 
 impl Link {
-    /// Opens a link to a server on loopback. It exists as long as its runtime.
+    /// Starts a proxy to a loopback port. It lives as long as the runtime.
     pub(super) async fn to(port: u16) -> Link {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let own_port = listener.local_addr().unwrap().port();

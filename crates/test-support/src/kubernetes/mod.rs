@@ -1,8 +1,10 @@
-//! A real Kubernetes control plane on loopback, with nodes whose containers are processes of ours.
+//! Runs a real Kubernetes control plane on loopback, with simulated nodes.
 //!
-//! etcd, kube-apiserver, kube-controller-manager and kube-scheduler are the real ones. A node is a Node object
-//! that is kept ready, a folder that stands for its root directory, laid out as kubeadm does, with a real
-//! etcd member of the cluster's in it, and a kubelet of ours.
+//! etcd, kube-apiserver, kube-controller-manager and kube-scheduler are the real binaries. Each
+//! node is a Node object, a root directory with kubeadm's layout, a real etcd member, and a
+//! simulated kubelet that runs containers as processes.
+//!
+//! [`cluster`] starts a cluster, [`faults`] breaks it, and [`image`] defines what its pods can run.
 
 pub mod binaries;
 pub mod cluster;

@@ -1,10 +1,12 @@
-//! NetworkPolicies as rules of nftables for one pod, as a network plugin enforces them.
+//! Translates NetworkPolicies into nftables rules for one pod, as a network plugin would.
 
 use serde_json::Value;
 use std::fmt::Write;
 
-/// The rules for a pod with these labels, made from all policies of its namespace. Other pods have no address here, so a rule that allows
-/// only pods allows nothing. What is denied is refused, so that nobody has to wait to see it.
+/// Returns the rules for a pod with these labels, given all policies in its namespace.
+///
+/// Other pods have no addresses here, so a rule that allows only pods allows nothing. Denied TCP
+/// connections are reset, so that tests need not wait for a timeout.
 #[must_use]
 pub fn nftables(policies: &[Value], labels: &Value) -> String {
     let own: Vec<_> = policies
@@ -43,7 +45,7 @@ pub fn nftables(policies: &[Value], labels: &Value) -> String {
     text + "}\n"
 }
 
-/// The matches of a list; one that matches everything if there is no list.
+/// Returns a match for each entry, or a match-all if the list is missing or empty.
 fn all_or(list: &Value, to_match: impl Fn(&Value) -> Option<String>) -> Vec<String> {
     match list.as_array() {
         Some(list) if !list.is_empty() => list.iter().filter_map(to_match).collect(),

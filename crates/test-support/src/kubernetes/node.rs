@@ -1,4 +1,4 @@
-//! Node objects that are kept ready.
+//! Registers Node objects and keeps them ready.
 
 use super::node_context::Context;
 use k8s_openapi::api::coordination::v1::Lease;

@@ -1,4 +1,4 @@
-//! What all parts of a node share.
+//! Holds the state shared by the components of a simulated node.
 
 use super::container::Spawner;
 use super::image::Images;
@@ -6,25 +6,24 @@ use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 
-/// What a node's pods are run with.
 pub(super) struct Context {
     pub(super) node: String,
     /// The version that the kubelet reports: the version of the API server.
     pub(super) version: String,
-    /// What stands for the node's root directory.
+    /// The directory that stands in for the node's root.
     pub(super) root: PathBuf,
-    /// Where pods have their files.
+    /// The directory for the files of pods.
     pub(super) pods: PathBuf,
     pub(super) client: kube::Client,
     pub(super) images: Arc<Mutex<Images>>,
     pub(super) spawner: Spawner,
-    /// Whether pods get an address of IPv6 for the API server, as in a cluster without IPv4.
+    /// Whether pods reach the API server over IPv6, as in an IPv6-only cluster.
     pub(super) only_ipv6: AtomicBool,
-    /// The address of pods on this node. All nodes are one machine, so without another one it is the same for all.
+    /// The pod IP on this node. All nodes share one host, so by default they share it too.
     pub(super) pod_address: Mutex<String>,
     /// The port on which pods reach the API server.
     pub(super) api_port: u16,
-    /// The port on which the API server reaches the program that serves logs and commands.
+    /// The port of the streaming server for logs and exec.
     pub(super) streams_port: u16,
 }
 

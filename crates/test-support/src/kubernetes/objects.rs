@@ -1,4 +1,4 @@
-//! Objects of a cluster, asked for without kubectl.
+//! Reads objects from a test cluster without running kubectl.
 
 use super::cluster::Cluster;
 use kube::api::{Api, ApiResource, DynamicObject, GroupVersionKind, ListParams};
@@ -6,8 +6,9 @@ use serde_json::Value;
 use std::time::Duration;
 
 impl Cluster {
-    /// An object, or a list of them, by the arguments of `kubectl get`. `None` if it does not exist. Tests that wait ask often,
-    /// and each kubectl takes a tenth of a second of a processor.
+    /// Returns an object or a list, given `kubectl get` arguments, or `None` if it does not exist.
+    ///
+    /// Avoids kubectl where possible, because tests poll often and each run takes 0.1 s of CPU.
     #[must_use]
     pub fn get(&self, args: &[&str]) -> Option<Value> {
         let (namespace, object) = match args {
@@ -38,7 +39,7 @@ impl Cluster {
     }
 }
 
-/// What tests ask for most, by the names that kubectl takes.
+/// Resolves the kubectl names of the resources that tests read most.
 fn resource(kind: &str) -> Option<ApiResource> {
     let (group, version, plural, _) = [
         ("", "v1", "nodes", "node nodes"),

@@ -1,7 +1,8 @@
-//! What makes an API server look like OpenShift to those who ask it: the kinds and the objects by which a
-//! cluster is recognised, and on request upstream's own kinds for backups. Written after the published API
-//! (openshift/api: `config/v1`, `config/v1alpha1/types_backup.go`, `operator/v1`,
-//! `operator/v1alpha1/types_etcdbackup.go`), with the fields that matter to a backup.
+//! Makes an API server look like OpenShift, optionally with OpenShift's own backup APIs.
+//!
+//! The CRDs follow the published API, limited to the fields that matter for backups (openshift/api:
+//! `config/v1`, `config/v1alpha1/types_backup.go`, `operator/v1`,
+//! `operator/v1alpha1/types_etcdbackup.go`).
 
 use super::crd::{any_fields, crd};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
@@ -10,10 +11,11 @@ use kube::core::{ApiResource, GroupVersionKind};
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// Which APIs of OpenShift the cluster has.
+/// The OpenShift APIs that a cluster has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Flavour {
-    /// Whether the cluster has upstream's `Backup` and `EtcdBackup`, which drop unknown fields, and whether its feature gate is on.
+    /// Whether the cluster has upstream's `Backup` and `EtcdBackup`, which drop unknown fields,
+    /// with their feature gate enabled.
     pub upstream_backups: bool,
 }
 
@@ -159,7 +161,7 @@ fn constraints() -> Value {
     properties.into()
 }
 
-/// The one object of each kind, with what operators look at.
+/// Returns the singleton of each kind, with the fields that operators read.
 fn objects(flavour: Flavour) -> Vec<(&'static str, &'static str, Value)> {
     let version = "4.20.0";
     let gates = if flavour.upstream_backups {

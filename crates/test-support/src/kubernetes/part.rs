@@ -1,9 +1,8 @@
-//! One program of a control plane: started, frozen, thawed, killed, started again.
+//! Manages the process of one control-plane component.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-/// A running program, or one that was stopped.
 pub(super) struct Part {
     program: PathBuf,
     args: Vec<String>,
@@ -21,7 +20,6 @@ impl Part {
         }
     }
 
-    /// Whether the program exists on this machine.
     pub(super) fn is_there(&self) -> bool {
         self.program.is_file()
     }
@@ -33,12 +31,12 @@ impl Part {
             .append(true)
             .open(&self.log)
             .unwrap();
-        // Ends it also if the test is killed.
+        // Kills the process even if the test is killed.
         let child = Command::new("setpriv")
             .args(["--pdeathsig", "KILL"])
             .arg(&self.program)
             .args(&self.args)
-            // A control plane lives for a minute here: memory is there, and collecting it would take a processor.
+            // A test control plane is short-lived, so trade memory for less GC work.
             .env("GOGC", "400")
             .stdin(Stdio::null())
             .stdout(log.try_clone().unwrap())
@@ -48,7 +46,7 @@ impl Part {
         self.child = Some(child);
     }
 
-    /// Ends it as a crash does.
+    /// Kills the process with SIGKILL.
     pub(super) fn stop(&mut self) {
         if let Some(mut child) = self.child.take() {
             let _ = child.kill();

@@ -1,4 +1,4 @@
-//! The certificates of a control plane, and the kubeconfigs of those who use it.
+//! Issues the certificates and kubeconfigs of a test control plane.
 
 use crate::pki::{CertificateAuthority, Subject};
 use std::path::{Path, PathBuf};
@@ -49,14 +49,13 @@ impl Identity {
     }
 }
 
-/// A cluster's certificates, in a folder.
 pub(super) struct ClusterPki {
     dir: PathBuf,
     authority: CertificateAuthority,
 }
 
 impl ClusterPki {
-    /// Makes what the servers need.
+    /// Creates the certificates and keys that the servers need.
     pub(super) fn create(dir: &Path) -> Self {
         std::fs::create_dir_all(dir).unwrap();
         let pki = ClusterPki {
@@ -89,7 +88,7 @@ impl ClusterPki {
         });
         pki.write("apiserver-kubelet-client.crt", &cert);
         pki.write("apiserver-kubelet-client.key", &key);
-        // Any key signs tokens, and its certificate says how to check them.
+        // Any key can sign tokens. Its certificate supplies the public key.
         let (cert, key) = pki.authority.issue(Subject {
             name: "service-accounts",
             organization: None,
@@ -124,7 +123,7 @@ impl ClusterPki {
         self.write_kubeconfig(file, port, &ca, &user)
     }
 
-    /// Creates the serving certificate of a kubelet. Returns the paths of the certificate and of its key.
+    /// Issues a kubelet's serving certificate. Returns the paths of the certificate and its key.
     pub(super) fn serving(&self, node: &str) -> [PathBuf; 2] {
         let (cert, key) = self.authority.issue(Subject {
             name: &format!("system:node:{node}"),

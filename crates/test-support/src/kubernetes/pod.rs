@@ -1,5 +1,4 @@
-//! One pod: its volumes, its containers with their restarts, and the
-//! status that the API server gets, until the pod ends or is deleted.
+//! Runs one pod and reports its status until the pod terminates or is deleted.
 
 use super::container::signal;
 use super::container_status::{State, Status, container_status, now};
@@ -16,7 +15,6 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// What a pod's worker is to do.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Wish {
     Run,
@@ -24,7 +22,7 @@ pub(super) enum Wish {
     End {
         grace_s: u64,
     },
-    /// The pod does not exist any more.
+    /// The pod object is gone.
     Kill,
 }
 
@@ -133,7 +131,7 @@ impl Worker {
         }
     }
 
-    /// Writes an event, which is the only place where a kubelet says why a container is not created.
+    /// Emits a warning event, the only way that a kubelet reports why a container is not created.
     async fn warn(&self, reason: &str, message: &str) {
         let metadata = &self.pod.metadata;
         let namespace = metadata.namespace.as_deref().unwrap_or_default();
@@ -150,7 +148,7 @@ impl Worker {
         let _ = events.create(&PostParams::default(), &event).await;
     }
 
-    /// Runs containers side by side, with restarts, until none is to be started again.
+    /// Runs containers concurrently until none needs a restart.
     async fn run_all(
         &mut self,
         containers: &[Container],
@@ -206,7 +204,7 @@ impl Worker {
         self.stop(&mut updates).await;
     }
 
-    /// Whether a container that exited with a code is started again.
+    /// Returns the restart policy as a predicate on the exit code.
     fn restarts(&self) -> fn(i32) -> bool {
         match self.spec.restart_policy.as_deref() {
             Some("Never") => |_| false,
@@ -215,8 +213,8 @@ impl Worker {
         }
     }
 
-    /// Ends what runs: with SIGTERM, and after the grace period with SIGKILL. A container that was being started is
-    /// reported as running only now, so that this ends when nobody reports any more.
+    /// Sends SIGTERM, then SIGKILL after the grace period. A container that was still starting
+    /// reports as running later, so this returns only when all launchers are done.
     async fn stop(&mut self, updates: &mut tokio::sync::mpsc::UnboundedReceiver<(String, Status)>) {
         let grace_s = match &*self.wishes.borrow() {
             Wish::End { grace_s } => *grace_s,
@@ -258,7 +256,7 @@ impl Worker {
         }
     }
 
-    /// After the pod has ended: waits until it is deleted, and confirms the deletion to the API server.
+    /// Waits until the terminated pod is deleted, and confirms the deletion to the API server.
     async fn wait_for_deletion(&mut self) {
         loop {
             if *self.kill.borrow() || *self.wishes.borrow() == Wish::Kill {
@@ -294,7 +292,7 @@ impl Worker {
         }
     }
 
-    /// The link to the pod's directory, by the namespace and name of the pod.
+    /// Returns the path of the `NAMESPACE_NAME` symlink to the pod's directory.
     fn by_name(&self) -> PathBuf {
         let namespace = self.pod.metadata.namespace.as_deref().unwrap_or_default();
         let name = format!("{namespace}_{}", self.name());
@@ -317,7 +315,7 @@ impl Worker {
         let patch = Patch::Merge(json!({"status": self.status()}));
         let pods: Api<Pod> = self.api();
         let params = PatchParams::default();
-        // A node without a connection continues to run its pods, so it must not wait here for ever.
+        // A disconnected node keeps running its pods, so this must not block forever.
         for _ in 0..5 {
             let patched = pods.patch_status(self.name(), &params, &patch);
             match tokio::time::timeout(Duration::from_secs(5), patched).await {

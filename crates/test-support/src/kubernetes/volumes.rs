@@ -1,4 +1,4 @@
-//! The volumes of a pod, as files and directories of the machine.
+//! Provides a pod's volumes as files and directories on the host.
 
 use super::node_context::Context;
 use k8s_openapi::api::authentication::v1::{BoundObjectReference, TokenRequest, TokenRequestSpec};
@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-/// The path of each volume of a pod. An error says what is missing, as the kubelet's event does.
+/// Returns the path of each volume. Errors are worded like the kubelet's events.
 pub(super) async fn prepare(
     context: &Context,
     pod: &Pod,
@@ -64,7 +64,7 @@ fn write(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o644))
 }
 
-/// A path of the node, below its root.
+/// Resolves a hostPath under the node's root.
 fn host_path(context: &Context, host: &HostPathVolumeSource) -> Result<PathBuf, String> {
     let path = context.root.join(host.path.trim_start_matches('/'));
     let failed = |error: std::io::Error| format!("{}: {error}", host.path);
@@ -75,7 +75,8 @@ fn host_path(context: &Context, host: &HostPathVolumeSource) -> Result<PathBuf, 
         ))
     };
     let type_ = host.type_.as_deref().unwrap_or_default();
-    // The kubelet of Talos runs in a container that sees only these (siderolabs/talos: `services/kubelet.go`), and it checks types there.
+    // On Talos, the kubelet checks types in a container that sees only these directories
+    // (siderolabs/talos: `services/kubelet.go`).
     let is_seen = ["/etc/kubernetes", "/var/lib/kubelet"]
         .iter()
         .any(|dir| host.path.starts_with(dir));
@@ -97,7 +98,7 @@ fn host_path(context: &Context, host: &HostPathVolumeSource) -> Result<PathBuf, 
     Ok(path)
 }
 
-/// The volume to which a PVC is bound, if it is a path of the node.
+/// Resolves a PVC that is bound to a hostPath volume.
 async fn claimed(context: &Context, namespace: &str, name: &str) -> Result<PathBuf, String> {
     let claims: Api<PersistentVolumeClaim> = Api::namespaced(context.client.clone(), namespace);
     let claim = claims.get(name).await.map_err(|error| error.to_string())?;

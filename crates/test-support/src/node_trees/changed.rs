@@ -1,12 +1,13 @@
-//! What administrators change on a node of any platform: where files are, where etcd listens, and who can read what.
+//! Applies customizations that administrators make on any platform: paths, addresses and
+//! permissions.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-/// Where platforms have the settings of etcd and of the API server.
+/// The directories that hold etcd and API server configuration.
 const SETTINGS: [&str; 2] = ["etc", "var/lib/rancher"];
 
-/// Moves a directory of a node. All settings name the new place.
+/// Moves a directory and updates all configuration that refers to it.
 pub fn move_directory(root: &Path, from: &str, to: &str) {
     let place = |path: &str| root.join(path.trim_start_matches('/'));
     std::fs::create_dir_all(place(to).parent().unwrap()).unwrap();
@@ -17,7 +18,7 @@ pub fn move_directory(root: &Path, from: &str, to: &str) {
 pub fn change_settings(root: &Path, from: &str, to: &str) {
     for dir in SETTINGS {
         for path in below(&root.join(dir)) {
-            // Others are certificates or data.
+            // Binary files read as empty and are skipped.
             let text = std::fs::read_to_string(&path).unwrap_or_default();
             if text.contains(from) {
                 std::fs::write(path, text.replace(from, to)).unwrap();
@@ -26,7 +27,7 @@ pub fn change_settings(root: &Path, from: &str, to: &str) {
     }
 }
 
-/// Only the owner of a file can read it, as when all was made with the umask 077.
+/// Makes files accessible only to their owners, as with umask 077.
 pub fn harden(root: &Path) {
     for dir in ["etc", "var", "opt", "srv"] {
         for path in below(&root.join(dir)) {

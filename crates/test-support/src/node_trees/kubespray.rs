@@ -1,8 +1,8 @@
-//! kubespray with etcd as a service of the node.
+//! Lays out kubespray nodes with etcd as a host service.
 
 use super::Node;
 
-/// An address for documents, which no machine has.
+/// An address from a range reserved for documentation.
 const ELSEWHERE: &str = "https://203.0.113.7:2379";
 
 impl Node<'_> {
@@ -78,7 +78,8 @@ ETCDCTL_CERT={ssl}/admin-node1.pem
         );
     }
 
-    /// A node of the group `kube_control_plane` that is not in the group `etcd`: it has certificates of a client only.
+    /// Writes a `kube_control_plane` node outside the `etcd` group, which has only client
+    /// certificates.
     pub(super) fn kubespray_without_etcd(&self) {
         let ssl = "/etc/ssl/etcd/ssl";
         self.copy(&self.pki.ca, &format!("{ssl}/ca.pem"));
@@ -91,7 +92,8 @@ ETCDCTL_CERT={ssl}/admin-node1.pem
         self.kubespray_api_server(ELSEWHERE);
     }
 
-    /// `roles/kubernetes/control-plane/templates/kubeadm-config.v1beta4.yaml.j2`, as kubeadm makes flags of it.
+    /// The flags that kubeadm derives from
+    /// `roles/kubernetes/control-plane/templates/kubeadm-config.v1beta4.yaml.j2`.
     fn kubespray_api_server(&self, etcd: &str) {
         self.file(
             "/etc/kubernetes/manifests/kube-apiserver.yaml",

@@ -1,9 +1,10 @@
-//! Platforms whose etcd has no manifest and no unit of its own.
+//! Lays out the platforms on which etcd has neither a manifest nor a unit.
 
 use super::Node;
 
 impl Node<'_> {
-    /// kubernetes/kops: `nodeup/pkg/model/kube_apiserver.go`, `context.go`. The second etcd, for events, is left out.
+    /// kubernetes/kops: `nodeup/pkg/model/kube_apiserver.go`, `context.go`. The events etcd is
+    /// omitted.
     pub(super) fn kops(&self, srv: &str) {
         let dir = format!("{srv}/kube-apiserver");
         self.copy(&self.pki.ca, &format!("{dir}/etcd-ca.crt"));
@@ -40,7 +41,8 @@ spec:
         );
     }
 
-    /// k0sproject/k0s: `pkg/component/controller/etcd.go`, `certificates.go`. Nothing says where etcd listens.
+    /// k0sproject/k0s: `pkg/component/controller/etcd.go`, `certificates.go`. No file contains
+    /// etcd's address.
     pub(super) fn k0s(&self) {
         let pki = "/var/lib/k0s/pki";
         self.copy(&self.pki.ca, &format!("{pki}/etcd/ca.crt"));
@@ -61,7 +63,8 @@ spec:
         let _ = std::fs::create_dir_all(self.path("/var/lib/k0s/etcd/member"));
     }
 
-    /// siderolabs/talos: `internal/app/machined/pkg/controllers/etcd/pki.go`. Nothing says where etcd listens.
+    /// siderolabs/talos: `internal/app/machined/pkg/controllers/etcd/pki.go`. No file contains
+    /// etcd's address.
     pub(super) fn talos(&self) {
         let secrets = "/system/secrets/etcd";
         self.copy(&self.pki.ca, &format!("{secrets}/ca.crt"));

@@ -1,19 +1,21 @@
-//! Whose the files of a node are. Root without capabilities, as in a pod, can read only its own files, and those that everyone or its group
-//! can read.
+//! Sets the ownership of a node's files.
+//!
+//! Root without capabilities, as in a pod, can read only its own files and those readable by its
+//! group or by everyone.
 
 use super::Kind;
 use std::os::unix::fs::{PermissionsExt, lchown};
 use std::path::Path;
 
-/// The user and the group `etcd` of a node. This machine has none with this number.
+/// The UID and GID of `etcd` on a node, unused on the host.
 pub const ETCD: u32 = 52034;
 const ROOT: u32 = 0;
 
-/// Files of a node that are not root's, or that nobody but their owner can read.
+/// A path that belongs to the `etcd` user.
 struct Owned {
     path: &'static str,
     group: u32,
-    /// That of the path itself.
+    /// The mode of the path itself, not of its contents.
     mode: Option<u32>,
 }
 
@@ -22,7 +24,7 @@ const fn of_etcd(path: &'static str, group: u32, mode: Option<u32>) -> Owned {
 }
 
 impl Kind {
-    /// What the user `etcd` has, with all that is in it.
+    /// Returns the paths that `etcd` owns recursively.
     fn of_etcd(self) -> &'static [Owned] {
         const KUBESPRAY_KUBEADM: [Owned; 1] = [of_etcd("/var/lib/etcd", ETCD, Some(0o700))];
         const KUBESPRAY: [Owned; 2] = [
@@ -68,9 +70,9 @@ impl Kind {
         }
     }
 
-    /// Does what the platform does each time when it starts etcd: gives files to the user `etcd`, or closes a directory.
+    /// Applies the ownership and mode changes that the platform makes whenever it starts etcd.
     ///
-    /// Without the rights of root, the files stay as they are.
+    /// Ownership is unchanged unless the test runs as root.
     pub fn start_etcd(self, root: &Path) {
         let place = |path: &str| root.join(path.trim_start_matches('/'));
         for owned in self.of_etcd() {
@@ -80,7 +82,8 @@ impl Kind {
                 std::fs::set_permissions(&path, PermissionsExt::from_mode(mode)).unwrap();
             }
         }
-        // kubernetes-sigs/kubespray: `roles/etcd/tasks/refresh_config.yml`. Ansible writes a new file and renames it.
+        // kubernetes-sigs/kubespray: `roles/etcd/tasks/refresh_config.yml`. Ansible writes a new
+        // file and renames it.
         let settings = place("/etc/etcd.env");
         if self == Kind::Kubespray {
             let new = place("/etc/.etcd.env");
@@ -96,7 +99,7 @@ impl Kind {
     }
 }
 
-/// Gives a file, or a directory with all that is in it, to the user `etcd`. Files that go away meanwhile are no matter.
+/// Recursively changes the owner to `etcd`, ignoring files that disappear.
 fn give(path: &Path, group: u32) {
     let _ = lchown(path, Some(ETCD), Some(group));
     if path.is_symlink() {

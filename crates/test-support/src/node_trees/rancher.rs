@@ -1,4 +1,4 @@
-//! k3s and RKE2.
+//! Lays out k3s and RKE2 nodes.
 
 use super::Node;
 use crate::node_texts::{K3S_UNIT, RKE2_API_SERVER, RKE2_ETCD};
@@ -6,8 +6,8 @@ use crate::node_texts::{K3S_UNIT, RKE2_API_SERVER, RKE2_ETCD};
 const RKE2: &str = "/var/lib/rancher/rke2";
 
 impl Node<'_> {
-    /// k3s-io/k3s: `pkg/etcd/etcd.go`, `pkg/daemons/executor/executor.go`; its documentation, "Backup and
-    /// Restore".
+    /// k3s-io/k3s: `pkg/etcd/etcd.go`, `pkg/daemons/executor/executor.go`, and "Backup and Restore"
+    /// in its documentation.
     pub(super) fn k3s(&self) {
         self.rancher("k3s", "/var/lib/rancher/k3s");
         self.file(
@@ -40,7 +40,7 @@ impl Node<'_> {
         self.file("/etc/rancher/rke2/rke2-pss.yaml", 0o600, "plugins: []\n");
     }
 
-    /// With its data where it is by default.
+    /// Uses the default data directory.
     pub(super) fn rke2_hardened(&self) {
         self.rancher("rke2", RKE2);
         let config = "/etc/rancher/rke2/config.yaml";
@@ -55,7 +55,8 @@ impl Node<'_> {
         }
     }
 
-    /// A server with `--disable-etcd`: it has certificates, and a proxy to the etcd of other nodes (`pkg/etcd/etcdproxy.go`).
+    /// Writes a server with `--disable-etcd`, which has certificates and proxies to other nodes
+    /// (`pkg/etcd/etcdproxy.go`).
     pub(super) fn rke2_without_etcd(&self) {
         let config = "/etc/rancher/rke2/config.yaml";
         self.file(config, 0o600, "disable-etcd: true\n");
@@ -66,7 +67,7 @@ impl Node<'_> {
         ]);
     }
 
-    /// k3s as it is installed on one node.
+    /// Writes a default single-node k3s installation.
     pub(super) fn k3s_with_sqlite(&self) {
         self.files(&[
             "/etc/rancher/k3s/k3s.yaml",

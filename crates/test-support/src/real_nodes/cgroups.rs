@@ -1,22 +1,22 @@
-//! The cgroups of nodes, in either version of cgroups.
+//! Manages the cgroups of nodes under cgroup v1 or v2.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// What a node with a kubelet needs of version 1.
+/// The v1 controllers that a kubelet needs.
 pub(super) const CONTROLLERS: [&str; 7] = [
     "cpu", "cpuacct", "cpuset", "devices", "freezer", "memory", "pids",
 ];
 
 const TOP: &str = "/sys/fs/cgroup";
 
-/// Whether this machine has version 2 alone.
+/// Returns whether the host uses only cgroup v2.
 pub(super) fn is_version_2() -> bool {
     Path::new(TOP).join("cgroup.controllers").exists()
 }
 
-/// Gives cgroups below the top one what a node with a kubelet needs of version 2.
+/// Enables the v2 controllers that a kubelet needs for children of the root cgroup.
 pub(super) fn give_controllers() -> Result<(), String> {
     let file = Path::new(TOP).join("cgroup.subtree_control");
     std::fs::write(&file, "+cpu +cpuset +memory +pids").map_err(|error| {
@@ -28,8 +28,10 @@ pub(super) fn give_controllers() -> Result<(), String> {
     })
 }
 
-/// The folders of the cgroups in which those of nodes are made, each with its controllers: of the cgroups that this process is in. With
-/// version 2 of the top one, as no other with processes can give controllers to those below it.
+/// Returns the controllers and directory of each parent for node cgroups.
+///
+/// With v1, these are the cgroups of this process. With v2, it is the root, the only cgroup that
+/// can both hold processes and delegate controllers.
 pub(super) fn parents() -> Vec<(String, PathBuf)> {
     if is_version_2() {
         return vec![(String::new(), PathBuf::from(TOP))];
@@ -49,7 +51,7 @@ pub(super) fn parents() -> Vec<(String, PathBuf)> {
     all
 }
 
-/// Suspends all processes of a node, or continues them. Returns when they are suspended.
+/// Freezes or thaws all processes of a node and waits for that to take effect.
 pub(super) fn freeze(groups: &[PathBuf], frozen: bool) -> Result<(), String> {
     let group = if is_version_2() {
         groups.first()
@@ -59,7 +61,7 @@ pub(super) fn freeze(groups: &[PathBuf], frozen: bool) -> Result<(), String> {
             .find(|group| group.join("freezer.state").exists())
     };
     let group = group.ok_or("this machine has no freezer for cgroups")?;
-    // What is written to which file, and the line of which file says that it is done.
+    // The file and value to write, and the file and line that confirm the change.
     let (file, word, state, done) = match (is_version_2(), frozen) {
         (true, true) => ("cgroup.freeze", "1", "cgroup.events", "frozen 1"),
         (true, false) => ("cgroup.freeze", "0", "cgroup.events", "frozen 0"),
@@ -83,20 +85,20 @@ pub(super) fn freeze(groups: &[PathBuf], frozen: bool) -> Result<(), String> {
     Ok(())
 }
 
-/// Removes the cgroups of nodes whose cluster was killed: those with this prefix for which there is no folder any more.
+/// Removes the cgroups with this prefix whose cluster was killed and has no directory left.
 pub fn remove_left(prefix: &str) {
     let is_left = |group: &PathBuf| {
         let name = group.file_name().unwrap_or_default().to_string_lossy();
         let folder = name.rsplit_once("-node").map(|(cluster, _)| cluster);
         let folder = folder.map(|folder| std::env::temp_dir().join(folder));
-        // A cluster may have its folder elsewhere.
+        // A running cluster may have its directory elsewhere.
         folder.is_some_and(|folder| !folder.exists()) && processes(group).is_empty()
     };
     let left = with_name(prefix).into_iter().filter(is_left).collect();
     remove(left);
 }
 
-/// The processes in a cgroup and in all below it.
+/// Returns the processes in a cgroup and its descendants.
 #[must_use]
 pub fn processes(group: &Path) -> Vec<u32> {
     let file = group.join("cgroup.procs");
@@ -110,7 +112,7 @@ pub fn processes(group: &Path) -> Vec<u32> {
     all
 }
 
-/// All cgroups of nodes, with this in the name of their cluster.
+/// Returns the node cgroups whose names contain `part`.
 #[must_use]
 pub fn with_name(part: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
@@ -124,7 +126,7 @@ pub fn with_name(part: &str) -> Vec<PathBuf> {
     found
 }
 
-/// Removes cgroups, with all below them, as soon as their last process has ended.
+/// Removes cgroups recursively as soon as they are empty.
 pub(super) fn remove(mut groups: Vec<PathBuf>) {
     for _ in 0..50 {
         groups.retain(|group| group.is_dir());

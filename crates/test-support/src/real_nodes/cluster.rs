@@ -1,4 +1,4 @@
-//! A cluster that kubeadm makes on nodes.
+//! Creates a cluster with kubeadm on namespaced nodes.
 
 use super::network::{MAX_NODES, PREFIX, Switch};
 use super::node::RealNode;
@@ -9,22 +9,19 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-/// How the folder of each cluster begins, in the folder for temporary files.
+/// The prefix of each cluster's temporary directory.
 pub const PREFIX_OF_FOLDERS: &str = "lifeboat-nodes-";
 const READY_WITHIN: Duration = Duration::from_secs(240);
 
-/// What a cluster is made of.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// What the nodes run.
     pub kit: Kit,
     /// Number of control-plane nodes.
     pub nodes: usize,
-    /// What is on their disks.
     pub filesystem: Filesystem,
 }
 
-/// A cluster. It ends when this is dropped.
+/// A running cluster, stopped on drop.
 #[derive(Debug)]
 pub struct KubeadmCluster {
     pub(super) nodes: Vec<RealNode>,
@@ -34,8 +31,8 @@ pub struct KubeadmCluster {
 }
 
 impl KubeadmCluster {
-    /// Starts nodes, and makes a cluster of them with `kubeadm init` and `kubeadm join --control-plane`. Calls `on_step` after each
-    /// step.
+    /// Starts the nodes and runs `kubeadm init` and `kubeadm join --control-plane`, calling
+    /// `on_step` after each step.
     pub fn start(options: Options, on_step: &dyn Fn(&str)) -> Result<KubeadmCluster, String> {
         if let Some(missing) = super::missing(options.filesystem) {
             return Err(missing);
@@ -83,7 +80,7 @@ impl KubeadmCluster {
         format!("there is no node {name}: there are {}", names.join(", "))
     }
 
-    /// What kubectl says of the nodes and of the pods.
+    /// Returns kubectl's listing of nodes and pods.
     #[must_use]
     pub fn status(&self) -> String {
         let Some(node) = self.nodes.iter().find(|node| node.is_on()) else {
@@ -97,22 +94,18 @@ impl KubeadmCluster {
         format!("{nodes}\n{pods}")
     }
 
-    /// Where the files of the cluster are on this machine.
     #[must_use]
     pub fn dir(&self) -> &Path {
         self.dir.path()
     }
 
-    /// How a program of this machine reaches the API server of a node: the process whose network it must be in, and the kubeconfig of
-    /// the administrator.
-    ///
-    /// # Errors
-    /// The node is switched off, or has no API server yet.
+    /// Returns what a host process needs to reach a node's API server: a PID whose network to
+    /// enter, and an admin kubeconfig.
     pub fn way_to(&self, node: &RealNode) -> Result<(u32, PathBuf), String> {
         let pid = node.first_process();
         let pid = pid.ok_or_else(|| format!("{} is switched off", node.name()))?;
         let config = node.run_ok(&["cat", "/etc/kubernetes/admin.conf"])?;
-        // This machine does not know the names of nodes.
+        // The host cannot resolve the names of nodes.
         let address = format!("https://{}:6443", node.address());
         let config = config.replace(&format!("https://{}:6443", kubeadm::ENDPOINT), &address);
         let path = self.dir().join(format!("kubeconfig-{}", node.name()));
@@ -120,33 +113,24 @@ impl KubeadmCluster {
         Ok((pid, path))
     }
 
-    /// A program of this machine that reaches the API server of the first node that is switched on.
-    ///
-    /// # Errors
-    /// No node is switched on.
+    /// Returns a host command that can reach the API server of the first running node.
     pub fn command(&self, program: &Path) -> Result<Command, String> {
         let on = self.nodes.iter().find(|node| node.is_on());
         self.command_beside(on.ok_or("all nodes are switched off")?, program)
     }
 
-    /// A program of this machine that reaches the API server of this node.
-    ///
-    /// # Errors
-    /// The node is switched off.
+    /// Returns a host command that can reach the API server of `node`.
     pub fn command_beside(&self, node: &RealNode, program: &Path) -> Result<Command, String> {
         let (pid, kubeconfig) = self.way_to(node)?;
         Ok(in_network_of(pid, &kubeconfig, program))
     }
 
-    /// Adds a control-plane node, and returns when it is ready.
-    ///
-    /// # Errors
-    /// There are too many nodes, or it does not get ready.
+    /// Adds a control-plane node and waits until it is ready.
     pub fn join(&mut self) -> Result<&RealNode, String> {
         let Some(first) = self.nodes.iter().find(|node| node.is_on()) else {
             return Err("no node is switched on".into());
         };
-        // Those of kubeadm init live for two hours.
+        // The certificates that `kubeadm init` uploaded expire after two hours.
         first.run_ok(&[
             "kubeadm",
             "init",
@@ -164,8 +148,8 @@ impl KubeadmCluster {
         self.nodes.last().ok_or_else(|| "no node".into())
     }
 
-    /// Makes an image available on all nodes, from a file as `cargo xtask image` or `docker save` writes it. `name` is for an image
-    /// that has only a tag in its file.
+    /// Loads an archive from `cargo xtask image` or `docker save` on all nodes. `name` is used if
+    /// the archive has only a tag.
     pub fn load_image(&self, file: &Path, name: &str) -> Result<(), String> {
         for node in self.nodes.iter().filter(|node| node.is_on()) {
             node.load_image(file, name)?;
@@ -196,7 +180,7 @@ impl KubeadmCluster {
         let config = kubeadm::init(first, &kit.kubernetes, &kit.etcd_tag);
         first.write("root/kubeadm.yaml", config.as_bytes())?;
         let init = ["kubeadm", "init", "--config", "/root/kubeadm.yaml"];
-        // No image of CoreDNS is built, and nothing here asks for names.
+        // No CoreDNS image is built, and nothing here needs DNS.
         let flags = ["--upload-certs", "--skip-phases=addon/coredns"];
         first.run_ok(&[&init[..], &flags].concat())?;
         on_step("kubeadm init");
@@ -207,12 +191,12 @@ impl KubeadmCluster {
         Ok(())
     }
 
-    /// Waits until all nodes that are switched on are ready, with all their static pods.
+    /// Waits until all running nodes and their static pods are ready.
     pub fn wait_until_ready(&self) -> Result<(), String> {
         self.wait_until_ready_with(1)
     }
 
-    /// Like [`KubeadmCluster::wait_until_ready`], where the static pod of etcd has this many containers.
+    /// Like [`KubeadmCluster::wait_until_ready`], for an etcd pod with this many containers.
     pub fn wait_until_ready_with(&self, etcd_containers: usize) -> Result<(), String> {
         let on: Vec<_> = self.nodes.iter().filter(|node| node.is_on()).collect();
         let Some(first) = on.first() else {
@@ -252,7 +236,7 @@ impl KubeadmCluster {
     }
 }
 
-/// A program of this machine in the network of a process.
+/// Returns a host command that runs in the network namespace of `pid`.
 #[must_use]
 pub fn in_network_of(pid: u32, kubeconfig: &Path, program: &Path) -> Command {
     let mut command = Command::new("nsenter");
@@ -260,7 +244,7 @@ pub fn in_network_of(pid: u32, kubeconfig: &Path, program: &Path) -> Command {
         .arg(format!("--net=/proc/{pid}/ns/net"))
         .arg(program)
         .env("KUBECONFIG", kubeconfig)
-        // kubectl remembers the resources of an address, and all clusters have the same.
+        // kubectl caches discovery by address, and all clusters use the same addresses.
         .env("KUBECACHEDIR", kubeconfig.with_extension("cache"));
     command
 }
@@ -268,7 +252,7 @@ pub fn in_network_of(pid: u32, kubeconfig: &Path, program: &Path) -> Command {
 fn join(node: &RealNode) -> Result<(), String> {
     node.write("root/kubeadm.yaml", kubeadm::join(node).as_bytes())?;
     node.run_ok(&["kubeadm", "join", "--config", "/root/kubeadm.yaml"])?;
-    // From now on its own API server.
+    // Point the node at its own API server.
     let hosts = node.run_ok(&["cat", "/etc/hosts"])?;
     let endpoint = kubeadm::ENDPOINT;
     let own = format!("{} {endpoint}", node.address());

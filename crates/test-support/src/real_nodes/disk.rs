@@ -1,25 +1,23 @@
-//! The disk of a node: a file of this machine with a filesystem of its own, which only the node mounts.
+//! Provides each node with its own disk image, so that filling a disk affects only that node.
 //!
-//! So a full disk is full for one node only. Two mounts of one file would destroy it.
+//! Only the node mounts its image. Mounting it twice would corrupt it.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-/// Large enough that the kubelet does not see a full disk, and only as large on this machine as what is in it.
+/// Large enough to avoid disk pressure in the kubelet. The image file is sparse.
 const BYTES: u64 = 12 << 30;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Filesystem {
-    /// As most nodes have it.
     #[default]
     Ext4,
-    /// XFS, whose files can share their blocks.
     XfsWithReflinks,
 }
 
 impl Filesystem {
-    /// The program that makes it, and the Debian package that has the program.
+    /// Returns the mkfs command and the Debian package that provides it.
     pub(super) fn maker(self) -> (&'static str, &'static str) {
         match self {
             Filesystem::Ext4 => ("mkfs.ext4", "e2fsprogs"),
@@ -28,12 +26,12 @@ impl Filesystem {
     }
 }
 
-/// The file of the disk in the folder of a node.
 pub(super) fn path(dir: &Path) -> PathBuf {
     dir.join("disk")
 }
 
-/// Creates the disk, unless it exists. Then waits until no one uses it: a node that was switched off lets go of it a moment later.
+/// Creates the disk if needed and waits until it is unused. A node releases its disk shortly after
+/// powering off.
 pub(super) fn provide(dir: &Path, filesystem: Filesystem) -> Result<(), String> {
     let path = path(dir);
     let (maker, package) = filesystem.maker();
@@ -42,7 +40,7 @@ pub(super) fn provide(dir: &Path, filesystem: Filesystem) -> Result<(), String> 
         file.map_err(|error| format!("create {}: {error}", path.display()))?;
         let mut make = Command::new(maker);
         match filesystem {
-            // Nothing is kept back for root: a full disk is full.
+            // Reserve no blocks for root, so that a full disk is full for everyone.
             Filesystem::Ext4 => make.args(["-q", "-m", "0", "-E", "nodiscard"]),
             Filesystem::XfsWithReflinks => make.args(["-q", "-K", "-m", "reflink=1"]),
         };

@@ -1,21 +1,21 @@
-//! Breaks parts of nodes, and repairs them.
+//! Injects and repairs faults on kubeadm nodes.
 
 use super::cgroups;
 use super::cluster::KubeadmCluster;
 use super::node::RealNode;
 use crate::kubernetes::faults::Fault;
 
-/// Services of a node, which are no containers.
+/// The node services that do not run in containers.
 const SERVICES: [&str; 2] = ["kubelet", "containerd"];
 const MANIFESTS: &str = "/etc/kubernetes/manifests";
-/// Where the manifests of static pods are that were stopped.
+/// Holds the manifests of stopped static pods.
 const STOPPED: &str = "/etc/kubernetes/stopped";
-/// What takes the space of a full disk.
+/// The file that fills a disk.
 const FILLER: &str = "/filler";
 
 impl KubeadmCluster {
-    /// Breaks or repairs a part: `node/NODE`, `disk/NODE`, `kubelet/NODE`, `containerd/NODE`, and `CONTAINER/NODE` by the name of the
-    /// container, such as `etcd/node1`.
+    /// Applies a fault to `node/NODE`, `disk/NODE`, `kubelet/NODE`, `containerd/NODE` or
+    /// `CONTAINER/NODE`, such as `etcd/node1`.
     pub fn fault(&mut self, fault: Fault, target: &str) -> Result<(), String> {
         let (part, name) = target
             .split_once('/')
@@ -30,7 +30,6 @@ impl KubeadmCluster {
         }
     }
 
-    /// A node with everything on it.
     fn fault_of_node(&mut self, fault: Fault, name: &str) -> Result<(), String> {
         match fault {
             Fault::Stop => self.node_mut(name)?.power_off(),
@@ -62,7 +61,7 @@ impl KubeadmCluster {
 fn fault_of_disk(fault: Fault, node: &RealNode) -> Result<(), String> {
     match fault {
         Fault::Fill => {
-            // The last blocks go one by one.
+            // The last blocks are filled one by one.
             let fill = "
                 free=$(df --output=avail -B1 / | tail -1)
                 fallocate -l \"$free\" $1 2> /dev/null || true
@@ -72,7 +71,7 @@ fn fault_of_disk(fault: Fault, node: &RealNode) -> Result<(), String> {
             node.run_ok(&["bash", "-c", fill, "fill", FILLER]).map(drop)
         }
         Fault::Heal => node.run_ok(&["rm", "-f", FILLER]).map(drop),
-        // As after an error of the disk. The node must be started again to repair it.
+        // Simulates an I/O error. Only restarting the node repairs it.
         Fault::MakeReadOnly => {
             let abort = "mount -o remount,abort / || xfs_io -x -c shutdown /";
             let _ = node.run(&["sh", "-c", abort]);
@@ -106,7 +105,8 @@ fn fault_of_service(fault: Fault, service: &str, node: &RealNode) -> Result<(), 
     }
 }
 
-/// A container, which the kubelet starts again when it ends. A static pod can also be stopped, by its manifest.
+/// Applies a fault to a container. The kubelet restarts containers, so only a static pod can be
+/// stopped, by moving its manifest.
 fn fault_of_container(fault: Fault, container: &str, node: &RealNode) -> Result<(), String> {
     let signal = |signal: &str| {
         let pids = node.processes_of(container)?;
@@ -140,19 +140,15 @@ fn fault_of_container(fault: Fault, container: &str, node: &RealNode) -> Result<
     }
 }
 
-/// A container that runs on a node.
 pub struct RunningContainer {
-    /// As containerd names it, and the pod's status after `containerd://`.
+    /// The containerd ID, which follows `containerd://` in the pod status.
     pub id: String,
-    /// Its first process, in the node.
+    /// The PID of its first process, as seen in the node.
     pub pid: String,
 }
 
 impl RealNode {
-    /// The containers with this name that run. There may be none.
-    ///
-    /// # Errors
-    /// containerd does not answer.
+    /// Returns the running containers with this name.
     pub fn containers_of(&self, name: &str) -> Result<Vec<RunningContainer>, String> {
         let filter = format!("labels.\"io.kubernetes.container.name\"=={name}");
         let ids = self.run_ok(&["ctr", "-n", "k8s.io", "containers", "ls", "-q", &filter])?;
@@ -166,10 +162,7 @@ impl RealNode {
         Ok(tasks.lines().filter_map(running).collect())
     }
 
-    /// The process ids, in the node, of the containers with this name that run.
-    ///
-    /// # Errors
-    /// containerd does not answer.
+    /// Returns the PIDs, as seen in the node, of the running containers with this name.
     pub fn processes_of(&self, container: &str) -> Result<Vec<String>, String> {
         let found = self.containers_of(container)?;
         Ok(found.into_iter().map(|container| container.pid).collect())

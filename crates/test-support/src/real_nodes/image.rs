@@ -1,4 +1,4 @@
-//! Images made of files of this machine, as `docker save` writes them.
+//! Builds image archives in `docker save` format from host files.
 
 use ring::digest::{Context, SHA256, digest};
 use std::collections::BTreeSet;
@@ -7,14 +7,12 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// What an image has: programs, and where they are in it.
 #[derive(Debug, Default)]
 pub struct ImageContent<'c> {
-    /// What a container without a command runs.
     pub entrypoint: Option<&'c str>,
     /// Environment variables, as `NAME=VALUE`.
     pub environment: &'c [&'c str],
-    /// Files of this machine, and their paths in the image.
+    /// Host files and their paths in the image.
     pub files: Vec<(PathBuf, String)>,
 }
 
@@ -70,10 +68,7 @@ pub fn write_image(out: &Path, name: &str, content: &ImageContent<'_>) -> io::Re
     std::fs::remove_file(layer_path)
 }
 
-/// A program with all libraries that it is linked with, and where they are in an image.
-///
-/// # Errors
-/// `ldd` cannot be run, or does not name libraries that exist.
+/// Returns a binary and its shared libraries, each with its path in the image.
 pub fn with_libraries(
     program: &Path,
     place: &str,

@@ -1,4 +1,4 @@
-//! What the nodes see as `/opt/kit`: programs, images, scripts.
+//! Locates the kit: the binaries, images and scripts that nodes mount at `/opt/kit`.
 
 use crate::etcd_binaries::{self, cache_dir};
 use crate::kubernetes::binaries;
@@ -7,16 +7,15 @@ use std::path::PathBuf;
 /// The version of the pause image that containerd is told to use.
 pub const PAUSE: &str = "3.10.2";
 
-/// Grows when something else is built into kits, so that those of before are not used.
+/// Increment this when the contents of a kit change, to invalidate cached kits.
 pub const REVISION: u32 = 2;
 
 /// The version of etcd in nodes for tests.
 pub const ETCD_OF_NODES: etcd_binaries::Version = etcd_binaries::Version(3, 6);
 
-/// A kit that was built, and what kubeadm must know of it.
+/// A kit's directory and the versions that kubeadm needs to know.
 #[derive(Debug, Clone)]
 pub struct Kit {
-    /// Where it is.
     pub dir: PathBuf,
     /// The version of Kubernetes, such as `v1.37.2`.
     pub kubernetes: String,
@@ -25,7 +24,7 @@ pub struct Kit {
 }
 
 impl Kit {
-    /// The kit for these versions, whether it was built or not.
+    /// Returns the kit for these versions, which may not have been built.
     #[must_use]
     pub fn of(kubernetes: &str, etcd_tag: &str) -> Kit {
         Kit {
@@ -35,7 +34,7 @@ impl Kit {
         }
     }
 
-    /// The kit for tests. If this machine cannot run it, skips the test, naming what is missing, and returns `None`.
+    /// Returns the kit for tests. Skips the test and returns `None` if the host cannot run it.
     #[must_use]
     pub fn require() -> Option<Kit> {
         if let Some(missing) = super::missing(super::Filesystem::default()) {
@@ -68,7 +67,7 @@ impl Kit {
     }
 }
 
-/// Where everything for nodes is built.
+/// Returns the directory in which kits are built.
 #[must_use]
 pub fn nodes_dir() -> PathBuf {
     cache_dir().with_file_name("nodes")

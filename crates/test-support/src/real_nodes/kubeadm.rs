@@ -1,4 +1,4 @@
-//! What kubeadm is told.
+//! Generates kubeadm configuration files.
 
 use super::node::RealNode;
 

@@ -1,10 +1,10 @@
-//! What a machine must have for nodes with kubelets.
+//! Checks that the host can run nodes with real kubelets.
 
 use super::{Filesystem, cgroups};
 use std::path::Path;
 use std::process::Command;
 
-/// What is missing on this machine, and how to get it. `None` if everything is there.
+/// Returns the first missing prerequisite and how to get it, if any.
 #[must_use]
 pub fn missing(filesystem: Filesystem) -> Option<String> {
     let (maker, package) = filesystem.maker();

@@ -1,10 +1,11 @@
-//! A genuine kubeadm cluster on this machine: nodes with real kubelets, containerd and static pods, each in namespaces of its own.
+//! Runs a real kubeadm cluster on the host, with each node's kubelet, containerd and static pods in
+//! their own namespaces.
 //!
-//! The machine keeps its own network, settings and folders. Nodes are on a network that only they have. Everything ends with the process
-//! that started it, also if that is killed.
+//! The host's network, settings and directories are not changed, and nodes share a private network.
+//! Everything stops with the process that started it, even if that is killed.
 //!
-//! The machine's `/usr` is under an overlay, so no image of a system is needed. The kubelet sets three settings of the whole kernel; in a
-//! node it finds files in their places.
+//! Nodes overlay the host's `/usr`, so no OS image is needed. The kubelet sets three kernel-wide
+//! sysctls, which are replaced with plain files in a node.
 
 pub mod cgroups;
 mod cluster;

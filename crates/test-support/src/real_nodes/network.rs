@@ -1,10 +1,9 @@
-//! The network of the nodes: a bridge in a namespace of its own, which the machine itself is not on.
+//! Connects the nodes through a bridge in a network namespace that is isolated from the host.
 
 use crate::private_network::PrivateNetwork;
 use std::path::Path;
 use std::process::Command;
 
-/// The most nodes that a cluster can have.
 pub const MAX_NODES: usize = 7;
 
 /// Addresses of nodes are in this network.
@@ -23,7 +22,8 @@ impl Switch {
         })
     }
 
-    /// Connects the network namespace of a process, with this address, and routes to the pods of all other nodes that there may be.
+    /// Attaches the network namespace of `pid` as node `number`, with routes to the pod subnets of
+    /// all possible nodes.
     pub(super) fn connect(&self, pid: u32, number: usize) -> Result<(), String> {
         let port = format!("v{number}");
         let pid = pid.to_string();
@@ -67,7 +67,6 @@ impl Switch {
     }
 }
 
-/// The addresses of the pods of a node.
 pub(super) fn pod_subnet(number: usize) -> String {
     format!("10.244.{number}.0/24")
 }

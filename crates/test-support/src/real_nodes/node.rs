@@ -1,4 +1,4 @@
-//! One node: a process tree with its own root directory, network, processes and cgroups.
+//! Runs one node as a process tree with its own root directory, network, PIDs and cgroups.
 
 use super::network::{PREFIX, Switch, pod_subnet};
 use super::{Filesystem, cgroups, disk};
@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-/// Puts itself into cgroups of the node, below those that it is in, and then starts the node in new namespaces.
+/// Creates and enters the node's cgroups, then starts the node in new namespaces.
 const START: &str = r#"
 set -e
 name=$1 dir=$2
@@ -52,11 +52,10 @@ exec setpriv --pdeathsig KILL unshare -C bash -c '
 "#;
 const READY_WITHIN: Duration = Duration::from_secs(180);
 
-/// A node of a cluster.
 #[derive(Debug)]
 pub struct RealNode {
     number: usize,
-    /// Names its cgroups: the name of the cluster and of the node.
+    /// The name of its cgroups, made of the cluster and node names.
     group: String,
     dir: PathBuf,
     kit: PathBuf,
@@ -65,7 +64,7 @@ pub struct RealNode {
 }
 
 impl RealNode {
-    /// A node that is switched off. Its files are in `dir`.
+    /// Creates a powered-off node with its files in `dir`.
     pub(super) fn new(
         number: usize,
         cluster: &str,
@@ -88,19 +87,18 @@ impl RealNode {
         format!("node{}", self.number)
     }
 
-    /// Its address in the network of the nodes.
     #[must_use]
     pub fn address(&self) -> String {
         format!("{PREFIX}.{}", 10 + self.number)
     }
 
-    /// Its number. The first node is 1.
+    /// Returns the node's number, starting at 1.
     #[must_use]
     pub fn number(&self) -> usize {
         self.number
     }
 
-    /// Its root directory, seen from this machine, while it is switched on.
+    /// Returns the host path of the node's root directory. Valid only while the node is running.
     #[must_use]
     pub fn root(&self) -> PathBuf {
         let pid = self.first_process().unwrap_or_default();
@@ -140,7 +138,7 @@ impl RealNode {
         switch.connect(first, self.number)
     }
 
-    /// Waits until its container runtime runs and has its images.
+    /// Waits until the container runtime is running and has imported its images.
     pub(super) fn wait_until_ready(&mut self) -> Result<(), String> {
         let deadline = Instant::now() + patience(READY_WITHIN);
         while !self.run(&["test", "-e", "/run/ready"]).status.success() {
@@ -172,7 +170,7 @@ impl RealNode {
         String::from_utf8_lossy(&log).into_owned()
     }
 
-    /// The process id, here, of the first process in the node, once it has its namespaces.
+    /// Returns the host PID of the node's first process, once it has its namespaces.
     #[must_use]
     pub fn first_process(&self) -> Option<u32> {
         let outer = self.process.as_ref()?.id();
@@ -191,10 +189,7 @@ impl RealNode {
             .expect("run nsenter (Debian package util-linux)")
     }
 
-    /// Runs a command in the node.
-    ///
-    /// # Errors
-    /// It failed; what it printed.
+    /// Runs a command in the node and returns its stdout. The error includes all its output.
     pub fn run_ok(&self, command: &[&str]) -> Result<String, String> {
         let output = self.run(command);
         let printed = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -209,14 +204,14 @@ impl RealNode {
         }
     }
 
-    /// A command that runs in the node, with the rights of the cluster's administrator.
+    /// Returns a command that runs in the node with the admin kubeconfig.
     #[must_use]
     pub fn command(&self, command: &[&str]) -> Command {
         let pid = self.first_process().unwrap_or_default();
         Self::command_at(&pid.to_string(), command)
     }
 
-    /// A command that runs in the node with this first process.
+    /// Returns a command that runs in the node whose first process is `pid`.
     #[must_use]
     pub fn command_at(pid: &str, command: &[&str]) -> Command {
         let mut enter = Command::new("nsenter");
@@ -228,7 +223,6 @@ impl RealNode {
         enter
     }
 
-    /// Whether it is switched on.
     #[must_use]
     pub fn is_on(&self) -> bool {
         self.first_process().is_some()
@@ -242,7 +236,7 @@ impl RealNode {
             .map_err(|error| format!("{}: {error}", path.display()))
     }
 
-    /// Makes an image available. See [`KubeadmCluster::load_image`](super::KubeadmCluster::load_image).
+    /// See [`KubeadmCluster::load_image`](super::KubeadmCluster::load_image).
     pub fn load_image(&self, file: &Path, name: &str) -> Result<(), String> {
         let base = name.rsplit_once(':').map_or(name, |(base, _)| base);
         self.import(file, &["--base-name", base])?;
@@ -257,7 +251,7 @@ impl RealNode {
         }
     }
 
-    /// Makes an image available that has its name in its file.
+    /// Imports an image archive that contains the image's name.
     pub fn import(&self, file: &Path, flags: &[&str]) -> Result<(), String> {
         let inside = self.root().join("tmp/image.tar");
         std::fs::copy(file, &inside).map_err(|error| format!("{}: {error}", file.display()))?;
@@ -266,10 +260,10 @@ impl RealNode {
         self.run_ok(&["rm", "/tmp/image.tar"]).map(drop)
     }
 
-    /// Switches it off, as a power failure does. What is in the page cache of this machine is not lost.
+    /// Simulates a power failure, except that the host's page cache is not lost.
     pub fn power_off(&mut self) {
         if let Some(mut process) = self.process.take() {
-            // With version 1 of cgroups, a frozen process does not end when it is killed.
+            // With cgroup v1, a frozen process does not exit when killed.
             let _ = cgroups::freeze(&self.cgroups(), false);
             let _ = process.kill();
             let _ = process.wait();
@@ -286,7 +280,7 @@ impl RealNode {
 impl Drop for RealNode {
     fn drop(&mut self) {
         self.power_off();
-        // The kernel keeps them.
+        // The kernel does not remove empty cgroups.
         cgroups::remove(self.cgroups());
     }
 }

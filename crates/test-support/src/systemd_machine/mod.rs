@@ -1,5 +1,7 @@
-//! A machine on which the real systemd is the first process. It has a root directory of its own, with the programs of this machine, and
-//! its own processes and cgroups. Several machines share a private network.
+//! Simulates a machine with real systemd as PID 1.
+//!
+//! Each machine has its own root directory, processes and cgroups, and uses the host's binaries.
+//! Machines can share a private network.
 
 use crate::private_network::PrivateNetwork;
 use crate::scratch_dir::ScratchDir;
@@ -13,7 +15,7 @@ const CGROUPS: &str = "/sys/fs/cgroup";
 const SYSTEMD: &str = "/lib/systemd/systemd";
 const BOOTS_WITHIN: Duration = Duration::from_secs(60);
 
-/// A machine. Its files stay when it is switched off.
+/// A simulated machine whose files persist across power cycles.
 pub struct SystemdMachine {
     dir: ScratchDir,
     network: Arc<PrivateNetwork>,
@@ -23,8 +25,10 @@ pub struct SystemdMachine {
 }
 
 impl SystemdMachine {
-    /// A machine that is switched off. `mounts` are directories that are filesystems of their own, and `programs` is mounted at
-    /// `/programs`. `None` if this machine has no systemd, or does not allow it.
+    /// Creates a powered-off machine. Each of `mounts` is a separate filesystem, and `programs` is
+    /// mounted at `/programs`.
+    ///
+    /// Skips the test and returns `None` if the host has no systemd.
     #[must_use]
     pub fn create(
         network: &Arc<PrivateNetwork>,
@@ -49,20 +53,20 @@ impl SystemdMachine {
         })
     }
 
-    /// Its root directory, as it is on the disk of this machine. What is mounted in it is elsewhere.
+    /// Returns the host path of the root directory, which does not show the machine's mounts.
     #[must_use]
     pub fn root(&self) -> PathBuf {
         self.dir.path().join("root")
     }
 
-    /// Writes a file, with the directories above it.
+    /// Writes a file, creating its parent directories.
     pub fn write(&self, path: &str, content: &[u8]) {
         let path = self.root().join(path.trim_start_matches('/'));
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
         std::fs::write(path, content).unwrap();
     }
 
-    /// Switches it on, and waits until systemd answers.
+    /// Boots the machine and waits for systemd.
     pub fn switch_on(&mut self) {
         let mut enter = String::new();
         for cgroup in &self.cgroups {
@@ -106,7 +110,7 @@ impl SystemdMachine {
         }
     }
 
-    /// Ends all its processes at once, as when its power fails.
+    /// Kills all processes at once, as in a power failure.
     pub fn lose_power(&mut self) {
         let Some(mut process) = self.process.take() else {
             return;
@@ -130,7 +134,7 @@ impl SystemdMachine {
         }
     }
 
-    /// Runs a script of bash on it.
+    /// Runs a bash script on the machine.
     #[must_use]
     pub fn run(&self, script: &str) -> Output {
         let first = self.first_process().expect("the machine is switched on");
@@ -148,7 +152,7 @@ impl SystemdMachine {
         (name.trim() == "systemd").then_some(first)
     }
 
-    /// The child of `unshare`, which took the place of the process that was started.
+    /// Returns the child of `unshare`, which replaced the process `outer` through exec.
     fn first_of(&self, outer: u32) -> Option<u32> {
         let children = std::fs::read_to_string(format!("/proc/{outer}/task/{outer}/children"));
         children.ok()?.split_whitespace().next()?.parse().ok()
