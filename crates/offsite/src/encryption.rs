@@ -1,4 +1,4 @@
-//! The content of an object: packed by zstd, and encrypted by age.
+//! Compresses objects with zstd and encrypts them with age.
 
 use age::secrecy::ExposeSecret;
 use age::x25519;
@@ -8,12 +8,11 @@ use std::io::{self, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
 use text::shell::ShellCommand;
 
-/// The most memory that a frame can ask for.
+/// Limits the memory that a zstd frame can demand (8 MiB).
 const MAX_WINDOW_LOG: u32 = 23;
 const LEVEL: i32 = 3;
 const MAX_KEY_FILE_BYTES: u64 = 1 << 20;
 
-/// Why keys cannot be used.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum KeyError {
@@ -52,22 +51,22 @@ pub enum KeyError {
     Mixed { path: PathBuf, problem: String },
 }
 
-/// The public keys for which copies are encrypted.
+/// The public keys that backups are encrypted for.
 pub struct Recipients {
     keys: Vec<Box<dyn Recipient + Send>>,
     fingerprint: String,
 }
 
-/// The private keys that can decrypt copies.
+/// The private keys that decrypt backups.
 pub struct Identities(Vec<Box<dyn Identity + Send + Sync>>);
 
-/// The lines of a file of keys that have a key, with their numbers.
+/// Returns the lines of a key file with their numbers, skipping blank lines and comments.
 fn lines_of(path: &Path) -> Result<Vec<(usize, String)>, KeyError> {
     let read_error = |source| KeyError::Read {
         path: path.into(),
         source,
     };
-    // A named pipe is a usual way to pass a key.
+    // Keys are commonly passed through a named pipe.
     let bytes = match LocalFile::open(path) {
         Ok(_) => read_small(path, MAX_KEY_FILE_BYTES),
         Err(_) => std::fs::File::open(path).and_then(|file| {
@@ -100,13 +99,10 @@ fn not_a_key(text: &str, path: PathBuf, line: usize) -> KeyError {
 }
 
 impl Recipients {
-    /// Reads a file with one public key in each line.
-    ///
-    /// # Errors
-    /// The file has none, or something else.
+    /// Reads a file with one public key per line.
     pub fn read(path: &Path) -> Result<Self, KeyError> {
         let lines = lines_of(path)?;
-        // Some write several into one line.
+        // Also accept several keys on one line.
         let keys = lines.iter().flat_map(|(line, text)| {
             let keys = text.split_whitespace();
             keys.map(|key| (*line, key.to_string()))
@@ -114,10 +110,7 @@ impl Recipients {
         Self::parse(keys, path)
     }
 
-    /// Takes public keys with their numbers. `path` says where they are from.
-    ///
-    /// # Errors
-    /// There are none, or something else.
+    /// Parses public keys, given with their line numbers. `path` is only used in errors.
     #[expect(deprecated, reason = "many people have keys of the older kind")]
     pub fn parse(
         lines: impl IntoIterator<Item = (usize, String)>,
@@ -148,7 +141,7 @@ impl Recipients {
             keys,
             fingerprint: fingerprint.to_string(),
         };
-        // Keys of both kinds exclude each other, which must not be noticed only when a copy is due.
+        // Classic and post-quantum keys cannot be mixed. Fail here, not at the first upload.
         recipients.encryptor().map_err(|error| KeyError::Mixed {
             path: path.into(),
             problem: error.to_string(),
@@ -156,7 +149,7 @@ impl Recipients {
         Ok(recipients)
     }
 
-    /// The same for the same keys.
+    /// Returns a hash that identifies this set of keys.
     pub(crate) fn fingerprint(&self) -> &str {
         &self.fingerprint
     }
@@ -167,10 +160,7 @@ impl Recipients {
 }
 
 impl Identities {
-    /// Reads a file with one private key in each line.
-    ///
-    /// # Errors
-    /// The file has none, or something else.
+    /// Reads a file with one private key per line.
     pub fn read(path: &Path) -> Result<Self, KeyError> {
         let mut identities = Vec::new();
         for (line, text) in lines_of(path)? {
@@ -194,10 +184,7 @@ impl Identities {
     }
 }
 
-/// The public keys that belong to the private keys in a file.
-///
-/// # Errors
-/// The file has none, or something else.
+/// Returns the public keys for the private keys in a file.
 pub fn public_keys(path: &Path) -> Result<Vec<String>, KeyError> {
     let keys = lines_of(path)?.into_iter().map(|(line, text)| {
         let classic = text.parse::<x25519::Identity>();
@@ -211,7 +198,8 @@ pub fn public_keys(path: &Path) -> Result<Vec<String>, KeyError> {
     keys.collect()
 }
 
-/// A new private key, and its public key. It also protects against those who store a copy today, and have a quantum computer later.
+/// Generates a private key and its public key. The key is post-quantum, so that a backup stolen
+/// today cannot be decrypted later.
 #[must_use]
 pub fn new_key() -> (String, String) {
     let key = pq::Identity::generate();
@@ -224,11 +212,11 @@ enum Output {
     Encrypted(age::stream::StreamWriter<Vec<u8>>),
 }
 
-/// An object that is being made.
+/// Compresses and optionally encrypts the content of a new object.
 pub(crate) struct Sealing {
     output: Output,
     zstd: zstd::bulk::Compressor<'static>,
-    /// The packed bytes so far.
+    /// The compressed size so far.
     pub(crate) packed_bytes: usize,
 }
 
@@ -250,7 +238,7 @@ impl Sealing {
         })
     }
 
-    /// Adds bytes as one frame.
+    /// Appends `bytes` as one zstd frame.
     pub(crate) fn add(&mut self, bytes: &[u8]) -> io::Result<()> {
         let frame = self.zstd.compress(bytes)?;
         self.packed_bytes += frame.len();
@@ -268,7 +256,6 @@ impl Sealing {
     }
 }
 
-/// Why the content of an object cannot be read.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
@@ -282,7 +269,7 @@ pub enum OpenError {
     Damaged(String),
 }
 
-/// The content of an object, as a stream.
+/// Returns a reader that decrypts and decompresses an object.
 pub(crate) fn open<'b>(
     object: &'b [u8],
     is_encrypted: bool,

@@ -1,5 +1,5 @@
-//! A sign in the store that a person has decrypted a copy of a cluster. Nodes look for it, because nobody else notices a lost private key before
-//! it is needed.
+//! Records in the store that a user has decrypted a backup of a cluster. Nodes check for this
+//! marker, because a lost private key otherwise goes unnoticed until it is needed.
 
 use crate::catalog::filter::Whose;
 use crate::download::backup::{Copy, copies, manifest};
@@ -12,7 +12,8 @@ fn dir(cluster: u64) -> String {
     format!("{ROOT}/decrypted/{cluster:016x}")
 }
 
-/// The newest copy of a cluster, if it is for other keys. Nodes ask whether the key of today was proven, and an old one also opens some copies.
+/// Returns the newest backup of a cluster if it needs another key. The marker must vouch for the
+/// current key, and an old key still decrypts older backups.
 #[must_use]
 pub fn not_opened(
     store: &dyn Store,
@@ -29,10 +30,6 @@ pub fn not_opened(
         .then_some(newest)
 }
 
-/// Leaves the sign.
-///
-/// # Errors
-/// The store did not answer, or refused.
 pub fn note(store: &dyn Store, cluster: u64, now: Timestamp) -> Result<(), StoreError> {
     let name = format!("{}/{}", dir(cluster), time_text(now));
     store.put(
@@ -43,10 +40,7 @@ pub fn note(store: &dyn Store, cluster: u64, now: Timestamp) -> Result<(), Store
     Ok(())
 }
 
-/// When that was, the last time.
-///
-/// # Errors
-/// The store did not answer, or refused.
+/// Returns the time of the newest marker.
 pub fn last(store: &dyn Store, cluster: u64) -> Result<Option<Timestamp>, StoreError> {
     let found = store.list(&dir(cluster))?.into_iter();
     let times = found.filter_map(|found| {

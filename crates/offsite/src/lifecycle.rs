@@ -1,5 +1,5 @@
-//! Rules with which an object store removes old copies itself. It counts from the day on which it got an object, and knows nothing of the copies that
-//! need it. No input and no output.
+//! Generates lifecycle rules with which a bucket deletes old backups. A rule counts days from an
+//! object's upload and knows nothing of the backups that reference it. Performs no I/O.
 
 use crate::format::{Class, Keep, ROOT};
 use crate::rule_name::own_name;
@@ -12,40 +12,40 @@ use std::fmt;
 use text::shell::ShellCommand;
 
 const DAY: SignedDuration = SignedDuration::from_hours(24);
-/// After the loss of a cluster, people have this time to bring its newest copies back, which the store removes as all others.
+/// Time to download the newest backups of a lost cluster, which the rules delete like any others.
 const FOR_PEOPLE_DAYS: i64 = 32;
-/// So long, an older version can be brought back that somebody has overwritten or removed.
+/// How long an overwritten or deleted version remains recoverable.
 const VERSIONS_DAYS: i64 = 32;
 
-/// The rules of a bucket.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Lifecycle {
-    /// What the store wants.
+    /// The rules in the provider's format.
     pub rules: Value,
-    /// The command that gives it to the store, from the file `lifecycle.json`.
+    /// The command that applies the rules from the file `lifecycle.json`.
     pub command: String,
 }
 
-/// After how many days a store may remove the objects of this class. `None` if there are none.
+/// Returns the age in days at which objects of a class may be deleted, or `None` if the class has
+/// no objects.
 #[must_use]
 pub fn days(keep: Keep, class: Class) -> Option<i64> {
-    // A restore that has begun needs another day.
+    // Allow a day for a restore in progress.
     let needed = keep.needed(class)? + DAY;
     let days = (needed.as_secs() + DAY.as_secs() - 1) / DAY.as_secs();
     Some(days.max(FOR_PEOPLE_DAYS))
 }
 
-/// The days of a rule that removes an object of now at a time. S3 waits for the next midnight.
+/// Infers a rule's age limit from the expiry of a new object. S3 rounds up to the next midnight.
 pub(crate) fn days_of_rule(removed_at: Timestamp, now: Timestamp) -> i64 {
     removed_at.duration_since(now).as_secs() / DAY.as_secs()
 }
 
-/// A rule of the bucket that removes the copies of a class before their time.
+/// A lifecycle rule that deletes the backups of a class before their retention ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EarlyRule {
     class: Class,
     days: i64,
-    /// Then it is only for this class, and other copies show nothing of it.
+    /// Whether etcd-lifeboat generated the rule. If so, only uploads of this class reveal it.
     is_printed: bool,
 }
 
@@ -69,8 +69,8 @@ impl fmt::Display for EarlyRule {
 }
 
 impl EarlyRule {
-    /// What is known after a copy of a class, whose manifest the store removes as `expiration` says. A rule for the whole bucket can be long enough for this copy, and
-    /// too short for that of the month.
+    /// Updates the known rule with the `expiration` of a newly uploaded manifest. A bucket-wide
+    /// rule can be long enough for this backup but too short for the monthly one.
     pub(crate) fn after_copy(
         known: Option<Self>,
         expiration: Option<Expiration>,
@@ -84,7 +84,7 @@ impl EarlyRule {
             days,
             is_printed,
         };
-        // A copy can last past midnight.
+        // An upload can run past midnight.
         let is_there = |known: &Self| {
             known.class != class
                 && (known.is_printed || !is_printed && known.days.abs_diff(days) <= 1)
@@ -93,13 +93,13 @@ impl EarlyRule {
             let stay = keep.packs_stay(rule.class);
             stay.is_some_and(|stay| rule.days < stay.as_secs() / DAY.as_secs())
         };
-        // Of two, the one for the longer class can matter for longer.
+        // The rule for the longer class stays relevant for longer.
         let both = known.filter(is_there).into_iter().chain([found]);
         both.filter(is_early).max_by_key(|rule| rule.class)
     }
 }
 
-/// Rules for copies that are kept so long. `None` for a directory, which has no rules.
+/// Returns the rules for a retention policy, or `None` for a directory.
 #[must_use]
 pub fn lifecycle(place: &StoreUrl, keep: Keep) -> Option<Lifecycle> {
     let StoreUrl::Bucket {
@@ -117,7 +117,8 @@ pub fn lifecycle(place: &StoreUrl, keep: Keep) -> Option<Lifecycle> {
 
     let rule = own_name(bucket, prefix);
     Some(match protocol {
-        // https://docs.aws.amazon.com/AmazonS3/latest/API/API_LifecycleRule.html, which MinIO and Ceph follow.
+        // MinIO and Ceph follow
+        // https://docs.aws.amazon.com/AmazonS3/latest/API/API_LifecycleRule.html
         Protocol::S3 => Lifecycle {
             rules: json!({"Rules": all.map(|(class, objects, days)| json!({
                 "ID": format!("{rule}-{class}"),
@@ -172,7 +173,7 @@ mod tests {
 
     #[test]
     fn the_rules_of_each_cloud_name_the_objects_of_a_class_and_their_days() {
-        // The names of objects have some characters in another form.
+        // Some characters are percent-encoded in object names.
         let s3 = &rules("s3://backups/~etcd")["Rules"][3];
         assert_eq!(s3["ID"], "etcd-copies-backups-etcd-846f73-m");
         assert_eq!(s3["Filter"]["Prefix"], "%7Eetcd/lifeboat1/m/");

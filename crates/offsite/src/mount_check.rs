@@ -1,5 +1,5 @@
-//! Whether the disk or the share that belongs to a directory is there. Without it, the directory is a place on the disk of the node, which copies would
-//! fill, and with which they would be lost.
+//! Checks that the disk or share of a directory destination is mounted. Otherwise backups would
+//! fill the node's own disk and be lost with it.
 
 use crate::store::Store;
 use crate::upload_error::CopyError;
@@ -10,16 +10,17 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// Where the filesystem of the place began at the last copy.
+/// Stores the destination's mount point at the last upload.
 const FILE: &str = "mounted-at";
 const MAX_PATH_BYTES: u64 = 16 << 10;
 
-/// Refuses a place whose disk was there at the last copy, and is not now. `state` is the directory with the state of this place.
+/// Fails if the destination's filesystem was unmounted since the last upload. `state` is the
+/// destination's state directory.
 pub(crate) fn check(store: &dyn Store, state: &Path) -> Result<(), CopyError> {
     let Some(place) = store.directory() else {
         return Ok(());
     };
-    // A place that cannot be read gets a better error from the store.
+    // The store reports a better error for an unreadable destination.
     let Ok(now) = mounted_at(place) else {
         return Ok(());
     };
@@ -43,7 +44,6 @@ pub(crate) fn check(store: &dyn Store, state: &Path) -> Result<(), CopyError> {
     })
 }
 
-/// The highest directory of a filesystem.
 fn mounted_at(place: &Path) -> io::Result<PathBuf> {
     let place = place.canonicalize()?;
     let device = place.metadata()?.dev();
@@ -52,7 +52,7 @@ fn mounted_at(place: &Path) -> io::Result<PathBuf> {
     Ok(highest.unwrap_or(&place).into())
 }
 
-/// Whether copies would be lost together with the node: with its backups, or with its system.
+/// Returns whether the store shares a filesystem with the node's backups or its root directory.
 pub(crate) fn is_on_node(store: &dyn Store, backups: &Path) -> bool {
     let device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
     let place = store.directory().and_then(device);
@@ -73,11 +73,11 @@ mod tests {
         let note = state.path().join(FILE);
         check(&*store, state.path()).unwrap();
         let now = std::fs::read(&note).unwrap();
-        // Something was mounted there.
+        // A filesystem was mounted there.
         std::fs::write(&note, place.path().as_os_str().as_bytes()).unwrap();
         let error = check(&*store, state.path()).unwrap_err().to_string();
         assert!(error.contains("is no longer mounted"), "{error}");
-        // Something else is mounted now, deeper than before.
+        // A deeper mount point is accepted.
         std::fs::write(&note, "/").unwrap();
         check(&*store, state.path()).unwrap();
         std::fs::remove_file(&note).unwrap();

@@ -1,4 +1,4 @@
-//! Removes what nobody needs any more. Nodes never do it, so that one in wrong hands cannot erase history.
+//! Deletes expired objects. Nodes never prune, so that a compromised node cannot erase backups.
 
 use crate::catalog::creation_times::{latest_believed, when_made};
 use crate::catalog::filter::{Whose, clusters};
@@ -9,19 +9,20 @@ use jiff::{SignedDuration, Timestamp};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-/// What is beside an object that does not exist any more stays no longer than that could.
+/// An orphaned companion object gets the same grace period as the object that it accompanied.
 const GRACE: SignedDuration = SignedDuration::from_hours(24);
-/// So many errors are shown. A policy can protect thousands of objects.
+/// A policy can protect thousands of objects, so only the first errors are shown.
 const SHOWN: usize = 5;
 
-/// After so many refusals and no success, the store protects everything of a cluster, or these credentials have no right to remove it.
+/// After this many refusals without a success, the whole cluster is protected or the credentials
+/// cannot delete.
 const GIVE_UP: u64 = 100;
-/// How many other errors in a row mean that the store is away. One object alone can be on a bad sector.
+/// This many consecutive errors mean that the store is down. A single one may be a bad sector.
 const AWAY: u32 = 5;
-/// A node that works makes a copy within this time.
+/// An active node uploads within this period.
 const AT_WORK: SignedDuration = SignedDuration::from_hours(48);
 
-/// A node sends a manifest right after what is beside it.
+/// A node uploads a manifest right after its pack references.
 const MOST_BETWEEN: SignedDuration = SignedDuration::from_mins(15);
 
 #[derive(Debug, Default)]
@@ -29,11 +30,11 @@ pub struct Pruned {
     pub removed: u64,
     pub removed_bytes: u64,
     pub kept: u64,
-    /// Whether the store keeps what was removed, as an older version.
+    /// Whether the store keeps deleted objects as older versions.
     pub keeps_versions: bool,
-    /// How many objects could not be removed.
+    /// The number of objects that could not be deleted.
     pub refused: u64,
-    /// Why, of the first ones.
+    /// The first few errors.
     pub refusals: Vec<StoreError>,
 }
 
@@ -46,10 +47,8 @@ impl Pruned {
     }
 }
 
-/// Removes the expired objects of some nodes. With `forget`, also the last ones of a node that makes no copies any more.
-///
-/// # Errors
-/// The store did not answer. What was removed until then is gone. What cannot be removed stays, and the others go.
+/// Deletes the expired objects that match the filter. With `forget`, also deletes the last backups
+/// of inactive nodes. Skips objects that cannot be deleted, and fails if the store is unreachable.
 pub fn prune(
     store: &dyn Store,
     whose: &Whose<'_>,
@@ -61,7 +60,7 @@ pub fn prune(
         None => clusters(store)?,
     };
     let mut pruned = Pruned::default();
-    // One after another, because all together can have more objects than fit in memory.
+    // One cluster at a time, because the listings of all may not fit in memory.
     for cluster in clusters {
         prune_cluster(store, cluster, whose, forget, dry_run, &mut pruned)?;
     }
@@ -71,8 +70,8 @@ pub fn prune(
     Ok(pruned)
 }
 
-/// The store's own clock, if it has one: that of this machine may be wrong. In a directory, the newest copy shows how far ahead it can be at least. Nodes
-/// that make no copies keep theirs anyway.
+/// Returns the store's time, because the local clock may be wrong. A directory has no clock, so its
+/// newest backup bounds the time. Inactive nodes keep their backups anyway.
 fn time_now(store: &dyn Store, manifests: &[(&Key, Option<Timestamp>)], forget: bool) -> Timestamp {
     if let Some((theirs, _)) = store.clock() {
         return theirs;
@@ -122,7 +121,7 @@ fn prune_cluster(
     let marked: BTreeSet<_> = marked.map(|key| key.short()).collect();
     let unread = RefCell::new(HashMap::new());
     let needed = |manifest: &Key| {
-        // It was written just before its manifest. Somebody else can have written a later one, to let data go.
+        // Genuine references precede their manifest. Later ones may be forged to get data pruned.
         let at = |name: &str| written.get(name).copied();
         let name = manifest.to_string();
         let (own, beside) = (at(&name)?, at(&Beside::Needs.name(&name))?);
@@ -155,7 +154,7 @@ fn prune_cluster(
     let made = when_made(manifests, now);
     let made = |key: &Key| made.get(key).cloned().unwrap_or_default();
     let mut expired = removable(&keys, &made, &needed, now, forget);
-    // Their last copy may be broken, and then an expired one must stay.
+    // The last backup of these lineages may be broken, so that an expired one must be retained.
     for (holder, error) in unread.take() {
         let before = expired.len();
         expired.retain(|key| key.holder != holder);
@@ -163,7 +162,8 @@ fn prune_cluster(
             pruned.refuse((before - expired.len()) as u64, error);
         }
     }
-    // Manifests first: one without its packs would be a copy that cannot come back. What a policy protects for a while is at the end.
+    // Delete manifests first, so that none is left without its packs. Objects that a policy still
+    // protects come last.
     expired.sort_by_key(|key| (!key.is_manifest(), key.expires));
     let mut protected: HashMap<&Holder, Timestamp> = HashMap::new();
     let (removed_before, refused_before) = (pruned.removed, pruned.refused);
@@ -193,7 +193,7 @@ fn prune_cluster(
                     return Ok(());
                 }
                 if key.is_manifest() {
-                    // They are sorted: this one needs the oldest packs.
+                    // The keys are sorted, so this manifest needs the oldest packs.
                     protected.entry(&key.holder).or_insert(key.expires);
                 }
                 continue;

@@ -1,4 +1,4 @@
-//! What a store has of the packs of a lineage, and what it has lost.
+//! Lists the packs of a lineage in a store, and detects lost ones.
 
 pub use crate::format::Loss;
 use crate::format::{Beside, Holder, Key, ROOT, time_text};
@@ -6,14 +6,11 @@ use crate::store::{Store, StoreError, StoredObject};
 use jiff::Timestamp;
 use std::collections::HashMap;
 
-/// What a store has of a lineage.
+/// The size and the archive status of each listed object, by name.
 pub struct Stored(HashMap<String, (u64, bool)>);
 
 impl Stored {
-    /// The packs that stay at least until a time.
-    ///
-    /// # Errors
-    /// The store did not answer, or refused.
+    /// Lists the packs that expire at `from` or later.
     pub fn packs(store: &dyn Store, holder: &Holder, from: Timestamp) -> Result<Self, StoreError> {
         let mut all = Vec::new();
         for dir in Key::dirs("data", holder) {
@@ -29,7 +26,7 @@ impl Stored {
         Stored(objects.collect())
     }
 
-    /// What has happened to a pack, if something has. `key` is its name from the class on.
+    /// Returns why a pack is unusable, if it is. `key` is relative to `ROOT`.
     #[must_use]
     pub fn loss(&self, key: &str, bytes: u64) -> Option<Loss> {
         let is_marked = self.is_marked(key);
@@ -37,7 +34,7 @@ impl Stored {
         listed.or(is_marked.then_some(Loss::Damaged))
     }
 
-    /// The same by what only the store itself can say.
+    /// Like `loss`, but ignores corruption markers.
     pub(crate) fn listed_loss(&self, key: &str, bytes: u64) -> Option<Loss> {
         match self.0.get(&format!("{ROOT}/{key}")) {
             None => Some(Loss::Missing),
@@ -46,15 +43,15 @@ impl Stored {
         }
     }
 
-    /// Whether somebody says that a pack is damaged. Everybody who can write can say so.
+    /// Returns whether a pack has a corruption marker. Any writer can create one.
     pub(crate) fn is_marked(&self, key: &str) -> bool {
         let mark = Beside::Damaged.name(&format!("{ROOT}/{key}"));
         self.0.contains_key(&mark)
     }
 }
 
-/// The name of a storage class need not mean an archive: MinIO shows the name that a person gave to a tier, and Ceph has free names. So some objects are
-/// read before it is believed.
+/// Clears `is_archived` if sample reads succeed. A storage class name is no proof: MinIO reports
+/// user-defined tier names, and Ceph allows any name.
 pub(crate) fn check_archives(store: &dyn Store, objects: &mut [StoredObject]) {
     const TRIES: usize = 3;
     let archived = objects.iter().filter(|object| object.is_archived);
@@ -67,7 +64,7 @@ pub(crate) fn check_archives(store: &dyn Store, objects: &mut [StoredObject]) {
     }
 }
 
-/// Lets the node and everybody who lists copies know that an object is damaged. Returns whether that was possible.
+/// Writes a corruption marker, which the node and listings will see. Returns whether it succeeded.
 pub(crate) fn mark_damaged(store: &dyn Store, object: &str) -> bool {
     let text = "this file marks the object of the same name (without .damaged) as corrupt. Its \
         contents do not match what the node uploaded\n";

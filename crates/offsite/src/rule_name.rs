@@ -1,19 +1,19 @@
-//! The name of what is set up in an object store for the copies of one place. Whatever has the same name there is replaced, and each cluster has a place of its own.
+//! Names the policies and lifecycle rules of a destination. Each destination needs a unique name,
+//! because applying a rule replaces any other of the same name.
 
 use crate::format::sum_of;
 
-/// What is added to it must fit as well. The shortest limit is that of Amazon's policies, 128 characters:
+/// Leaves room for the prefix and suffixes. The tightest limit is 128 characters, for IAM policies:
 /// <https://docs.aws.amazon.com/IAM/latest/APIReference/API_PutUserPolicy.html>
 const MOST: usize = 100;
 const SUM_DIGITS: usize = 6;
-/// How each such name begins.
 pub(crate) const OWN: &str = "etcd-copies-";
 
 pub(crate) fn own_name(bucket: &str, prefix: &str) -> String {
     let place = format!("{bucket} {prefix}");
     let words = place.split(|c: char| !c.is_ascii_alphanumeric());
     let words: Vec<_> = words.filter(|word| !word.is_empty()).collect();
-    // Different places can have the same words.
+    // Different destinations can yield the same words.
     let sum = sum_of(place.as_bytes());
     format!("{OWN}{:.MOST$}-{sum:.SUM_DIGITS$}", words.join("-"))
 }

@@ -1,4 +1,5 @@
-//! The key with which a node signs its copies. `age` says nothing about who has encrypted something.
+//! Manages the key with which a node signs its manifests, because age does not authenticate the
+//! sender.
 
 use crate::upload_state::random_id;
 use disk::durable_file;
@@ -15,10 +16,7 @@ const MAX_BYTES: u64 = 4096;
 pub struct Signer(Ed25519KeyPair);
 
 impl Signer {
-    /// The key of a node. It is made at the first time.
-    ///
-    /// # Errors
-    /// It cannot be read or written.
+    /// Loads the node's key, generating it on first use.
     pub fn of_node(dir: &Path) -> io::Result<Self> {
         let path = dir.join(FILE);
         let pkcs8 = match read_small(&path, MAX_BYTES) {
@@ -38,7 +36,7 @@ impl Signer {
         Ok(Signer(Ed25519KeyPair::from_pkcs8(&pkcs8).map_err(damaged)?))
     }
 
-    /// The public part, as hex digits.
+    /// Returns the public key in hex.
     #[must_use]
     pub fn public(&self) -> String {
         hex(self.0.public_key().as_ref())
@@ -49,7 +47,7 @@ impl Signer {
     }
 }
 
-/// Makes a key. Of several processes that do so at the same time, the first one wins.
+/// Generates a key file. If several processes race, the first one wins.
 fn make(path: &Path) -> io::Result<()> {
     let random = SystemRandom::new();
     let pkcs8 = Ed25519KeyPair::generate_pkcs8(&random)

@@ -1,4 +1,4 @@
-//! Why there is no copy of a backup.
+//! Defines the errors of an upload.
 
 use crate::store::StoreError;
 use disk::regular_file::OpenError;
@@ -7,7 +7,6 @@ use repository::directory::RepositoryError;
 use std::io;
 use std::path::PathBuf;
 
-/// Why there is no copy of a backup.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CopyError {

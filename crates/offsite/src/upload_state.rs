@@ -1,6 +1,8 @@
-//! What a node remembers of its copies in one place: for each unit of the last copy, its hash and the pack that has it.
+//! Stores a node's upload state for one destination: the hash and pack of each unit of the last
+//! upload.
 //!
-//! If it is lost or damaged, the node begins a new lineage with a whole copy: that costs transfer, and never a wrong copy.
+//! If the state is lost or corrupt, the node starts a new lineage with a full upload. That costs
+//! bandwidth, but never yields a wrong backup.
 
 use crate::format::Loss;
 use crate::format::{
@@ -31,10 +33,10 @@ const ENTRY_BYTES: usize = HASH_BYTES + 4 + 4;
 const BUFFER_BYTES: usize = 64 << 10;
 
 pub(crate) type Hash = [u8; HASH_BYTES];
-/// The hash of a unit that is not stored, because nothing uses it.
+/// The hash of an unused unit, which is not stored.
 pub(crate) const UNUSED: Hash = [0; HASH_BYTES];
 
-/// The key with which a lineage hashes units. Who can write into etcd must not find two pages with the same hash.
+/// A lineage's key for unit hashes. It keeps etcd clients from crafting pages that collide.
 #[derive(Clone, Copy)]
 pub(crate) struct HashKey(pub(crate) [u8; 32]);
 
@@ -49,7 +51,7 @@ impl HashKey {
     }
 }
 
-/// A file with an entry for each unit.
+/// Describes a state file with one entry per unit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct UnitsFile {
     file: String,
@@ -57,49 +59,47 @@ pub(crate) struct UnitsFile {
     blake3: String,
 }
 
-/// The last copy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastCopy {
     /// The name of the backup.
     pub backup: String,
     pub revision: i64,
     pub copied_at: Timestamp,
-    /// The name of the manifest, from the class on.
+    /// The name of the manifest, relative to `ROOT`.
     pub manifest: String,
 }
 
-/// What is true when a manifest exists.
+/// The state changes that take effect once a manifest is written.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Writing {
     pub(crate) copy: LastCopy,
     pub(crate) marks: Marks,
-    /// The rows of numbers of the packs that it needs. An older program does not note them.
+    /// Inclusive ranges of the referenced pack numbers. Older versions omit them.
     #[serde(default)]
     pub(crate) packs: Vec<(u32, u32)>,
     #[serde(default)]
     pub(crate) object: Option<Sent>,
 }
 
-/// A manifest, as it was sent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Sent {
     pub(crate) bytes: u64,
     pub(crate) sha256: String,
 }
 
-/// A copy that still stays.
+/// An uploaded backup that has not expired.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Made {
-    /// The name of its manifest, from the class on.
+    /// The name of the manifest, relative to `ROOT`.
     pub(crate) manifest: String,
-    /// The rows of numbers of the packs that it needs.
+    /// Inclusive ranges of the referenced pack numbers.
     pub(crate) packs: Vec<(u32, u32)>,
-    /// Why it cannot come back, and since when that is known.
+    /// Why the backup is not restorable, and when that was detected.
     pub(crate) lost: Option<(Loss, Timestamp)>,
-    /// An older program does not note it.
+    /// Older versions omit this.
     #[serde(default)]
     pub(crate) object: Option<Sent>,
-    /// When its manifest was read back, and whether it was damaged then.
+    /// When the manifest was last scrubbed, and whether it was corrupt.
     #[serde(default)]
     pub(crate) read: Option<(Timestamp, bool)>,
 }
@@ -117,14 +117,14 @@ impl Made {
     }
 }
 
-/// When a node has last looked at its copies.
+/// When the node last checked its off-site backups.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Checked {
-    /// When names and sizes were compared.
+    /// The last comparison of names and sizes.
     pub(crate) listed_at: Option<Timestamp>,
-    /// When it wanted to read some data back.
+    /// The last attempted scrub.
     pub(crate) turn_at: Option<Timestamp>,
-    /// When it could.
+    /// The last successful scrub.
     pub(crate) read_at: Option<Timestamp>,
 }
 
@@ -135,44 +135,44 @@ pub(crate) struct State {
     node: String,
     lineage: u64,
     hash_key: String,
-    /// For whom it is encrypted. Others get a new lineage, with a whole copy.
+    /// The fingerprint of the public keys. Changing them starts a new lineage with a full upload.
     pub(crate) recipients: String,
     pub(crate) marks: Marks,
     pub(crate) packs: BTreeMap<u32, StoredPack>,
-    /// Those that cannot be used any more. Older programs do not know them, and so do not use them either.
+    /// Unusable packs. Older versions ignore this field, so they do not use them either.
     #[serde(default)]
     pub(crate) lost: BTreeMap<u32, StoredPack>,
     #[serde(default)]
     pub(crate) copies: Vec<Made>,
-    /// Since when copies are for other keys than before. What proved an earlier key says nothing about these.
+    /// When the encryption keys last changed. An earlier decryption test does not cover these keys.
     #[serde(default)]
     pub(crate) key_since: Option<Timestamp>,
     #[serde(default)]
     pub(crate) checked: Checked,
-    /// When objects of other lineages of this node were read back, by their names.
+    /// When objects of this node's other lineages were last scrubbed, by name.
     #[serde(default)]
     pub(crate) left_behind: BTreeMap<String, Timestamp>,
-    /// The newest copy of another server that has the same names, if there was one on the last day.
+    /// The newest backup of another server with the same names, if it uploaded within the last day.
     #[serde(default)]
     pub(crate) other_server: Option<String>,
     #[serde(default)]
     pub(crate) early_rule: Option<EarlyRule>,
-    /// The highest number that a pack ever had. A number that is used again would give old entries another page.
+    /// The highest pack number ever used. Reusing a number would point old entries to wrong pages.
     newest_pack: u32,
-    /// By the role of the file in a backup.
+    /// The unit entries of the last upload, by the file's role in a backup.
     pub(crate) files: BTreeMap<String, UnitsFile>,
-    /// The same of a copy that has not ended: what it has sent is not sent again.
+    /// The unit entries of an unfinished upload, so that it can resume.
     pub(crate) begun: BTreeMap<String, UnitsFile>,
-    /// The manifest that is being written. If it exists, it is ours.
+    /// The manifest being written. If it exists in the store, this node wrote it.
     pub(crate) writing: Option<Writing>,
     pub(crate) last: Option<LastCopy>,
-    /// The life of the cluster that the last copy is of, as its record names it.
+    /// The incarnation of the last upload, as recorded in its metadata.
     #[serde(default)]
     pub(crate) life: Option<String>,
 }
 
 impl State {
-    /// A new one, with a random lineage if it gets none.
+    /// Creates an empty state. The lineage is random unless one is given.
     pub(crate) fn new(
         cluster: u64,
         node: &str,
@@ -210,7 +210,7 @@ impl State {
         })
     }
 
-    /// Reads it. `None` if there is none, or if it cannot be used.
+    /// Returns `None` if the state is missing, corrupt or of another version.
     pub(crate) fn read(dir: &Path) -> Option<Self> {
         let text = read_small(&dir.join(FILE), MAX_BYTES).ok()?;
         // The last line is the hash of the text before it.
@@ -245,18 +245,17 @@ impl State {
         &self.hash_key
     }
 
-    /// The number of the next pack. Numbers begin with 1.
+    /// Returns the next pack number, starting at 1.
     pub(crate) fn next_pack(&self) -> u32 {
         self.newest_pack.saturating_add(1)
     }
 
-    /// Notes a pack that is in the store.
     pub(crate) fn add_pack(&mut self, number: u32, pack: StoredPack) {
         self.newest_pack = self.newest_pack.max(number);
         self.packs.insert(number, pack);
     }
 
-    /// Notes that a manifest exists.
+    /// Records that a manifest was written.
     pub(crate) fn copied(&mut self, written: Writing) {
         if !written.packs.is_empty() {
             self.copies.push(Made {
@@ -272,7 +271,7 @@ impl State {
         self.files = std::mem::take(&mut self.begun);
     }
 
-    /// What all copies need, with one that is being written.
+    /// Returns the pack references of all backups, including `next`.
     pub(crate) fn needs(&self, next: &Writing) -> Needs {
         let all = self.packs.iter().chain(&self.lost);
         let packs = all.map(|(number, pack)| {
@@ -297,7 +296,8 @@ impl State {
         let next = NeedsOfCopy {
             manifest: next.copy.manifest.clone(),
             packs: next.packs.clone(),
-            // A try that failed may have left this object, and the manifest of the next one can have another size.
+            // A failed attempt may leave these references behind, and the next attempt's manifest
+            // can have another size.
             bytes: None,
             sha256: None,
             is_damaged: false,
@@ -305,7 +305,8 @@ impl State {
         Needs::new(self.checked.read_at, packs.collect(), made.chain([next]))
     }
 
-    /// The packs to which a manifest of this time can refer. What it needs must be protected as well as it is.
+    /// Returns the packs that a new manifest may reference: they must last at least as long and be
+    /// locked at least as strictly.
     pub(crate) fn lasting(&self, expires: Timestamp, lock: Lock, keep: Keep) -> HashSet<u32> {
         let lasts =
             |pack: &StoredPack| pack.lock >= lock && pack.stays_until(keep) >= Some(expires);
@@ -313,7 +314,8 @@ impl State {
         packs.map(|(number, _)| *number).collect()
     }
 
-    /// A new lock begins with a copy that stays as long as any. Otherwise none would be locked for more than some days, until the next month.
+    /// Makes the first upload under a new lock mode use the longest class. Otherwise no backup
+    /// would be locked for more than a few days until the next month.
     pub(crate) fn begin_lock(&mut self, lock: Lock) {
         let mut sent = self.packs.values().chain(self.lost.values());
         if lock > Lock::None && sent.all(|pack| pack.lock < lock) {
@@ -321,7 +323,7 @@ impl State {
         }
     }
 
-    /// Removes the files of earlier copies.
+    /// Deletes the unit files of earlier uploads.
     pub(crate) fn sweep(&self, dir: &Path) -> io::Result<()> {
         let used: Vec<_> = [&self.files, &self.begun]
             .into_iter()
@@ -353,7 +355,7 @@ pub(crate) fn random_id() -> io::Result<u64> {
     Ok(u64::from_le_bytes(bytes))
 }
 
-/// Where a unit is.
+/// The hash and location of a unit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Entry {
     pub(crate) hash: Hash,
@@ -393,17 +395,17 @@ impl Entry {
     }
 }
 
-/// Reads the entries of a file, one after another. Without entries, nothing is known.
+/// Reads the unit entries of the unfinished and the last upload in step.
 pub(crate) struct Known([Option<io::Take<BufReader<LocalFile>>>; 2]);
 
 impl Known {
-    /// What the last copy and the one that was begun know of a file. A file that is damaged is left out.
+    /// Opens the entries for the file with this role, skipping corrupt unit files.
     pub(crate) fn of(state: &State, dir: &Path, role: &str) -> Self {
         let files = [&state.begun, &state.files];
         Known(files.map(|files| files.get(role).and_then(|file| open(dir, file))))
     }
 
-    /// The entries of the next unit.
+    /// Returns the entries of the next unit.
     pub(crate) fn next(&mut self) -> [Option<Entry>; 2] {
         self.0.each_mut().map(|known| {
             let mut bytes = [0; ENTRY_BYTES];
@@ -423,14 +425,13 @@ fn open(dir: &Path, file: &UnitsFile) -> Option<io::Take<BufReader<LocalFile>>> 
         let file = LocalFile::open(&dir.join(&file.file)).ok()?;
         Some(BufReader::with_capacity(BUFFER_BYTES, file).take(bytes))
     };
-    // A changed entry would put another page into a copy.
+    // A corrupt entry would put the wrong page into a backup.
     let mut hasher = blake3::Hasher::new();
     let read = io::copy(&mut reader()?, &mut hasher).ok()?;
     let is_whole = read == bytes && hasher.finalize().to_hex().as_str() == file.blake3;
     is_whole.then(reader).flatten()
 }
 
-/// Writes the entries of a file.
 pub(crate) struct Noting {
     file: File,
     name: String,
@@ -467,7 +468,7 @@ impl Noting {
         Ok(())
     }
 
-    /// Makes all entries so far durable.
+    /// Syncs the entries written so far.
     pub(crate) fn save(&mut self) -> io::Result<UnitsFile> {
         self.flush()?;
         durable_file::sync_data(&self.file)?;
@@ -479,7 +480,6 @@ impl Noting {
     }
 }
 
-/// The number of units of a file.
 pub(crate) fn units_of(bytes: u64) -> u64 {
     bytes.div_ceil(UNIT_BYTES as u64)
 }

@@ -65,7 +65,7 @@ impl EtcdWrites {
     }
 }
 
-/// What one poll has seen.
+/// The result of one poll.
 struct Sample {
     revision: String,
     /// `None` if the operator's Lease has no holder or cannot be read.
@@ -96,7 +96,7 @@ impl Observation {
         }
     }
 
-    /// Returns the result once there is one.
+    /// Records a sample, and returns the result if it is conclusive.
     fn add(&mut self, sample: Sample) -> Option<EtcdWrites> {
         if sample.revision != self.last.revision {
             self.changes += 1;
@@ -120,7 +120,8 @@ impl Observation {
     }
 }
 
-/// Takes up to 3 s in a healthy cluster, about 12 s if etcd is full, and never more than 30 s.
+/// Determines whether etcd accepts writes. Takes up to 3 s in a healthy cluster, about 12 s if etcd
+/// is full, and never more than 30 s.
 pub async fn observe(client: &Client) -> EtcdWrites {
     let result = tokio::time::timeout(TIMEOUT, poll(client)).await;
     result.ok().flatten().unwrap_or(EtcdWrites::Unknown)

@@ -1,4 +1,4 @@
-//! Delays and log messages for failed watches.
+//! Provides retry delays and log messages for failed watches.
 
 use kube::runtime::utils::Backoff;
 use kube::runtime::watcher;
@@ -29,10 +29,10 @@ impl Backoff for WatchBackoff {
     }
 }
 
-/// The message of a watch error, or `None` if the error is part of normal work.
+/// Returns the message for a watch error, or `None` if the error is expected in normal operation.
 pub fn watch_error_message(error: &watcher::Error) -> Option<String> {
     Some(match error {
-        // The API server serves a CRD a moment after it was created. If it was deleted, another controller creates it again.
+        // A new CRD is served after a short delay, and another controller recreates a deleted one.
         watcher::Error::InitialListFailed(kube::Error::Api(status))
         | watcher::Error::WatchStartFailed(kube::Error::Api(status))
             if status.code == 404 =>
@@ -42,7 +42,7 @@ pub fn watch_error_message(error: &watcher::Error) -> Option<String> {
         watcher::Error::InitialListFailed(error) | watcher::Error::WatchStartFailed(error) => {
             crate::error::api_error_message(error)
         }
-        // The last known version is too old. The watch lists all objects again, which is normal.
+        // The resource version is too old. The watch relists, which is normal.
         watcher::Error::WatchError(status) if status.code == 410 => return None,
         watcher::Error::WatchError(status) => status.message.clone(),
         other => other.to_string(),

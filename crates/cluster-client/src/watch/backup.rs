@@ -1,4 +1,4 @@
-//! Watches one `Backup`, for servers on a node.
+//! Watches one `Backup` on behalf of a backup server.
 
 use crate::api_group::read_group;
 use crate::error::api_error_message;
@@ -16,18 +16,17 @@ use std::time::Duration;
 const LOOK_AGAIN: Duration = Duration::from_secs(5);
 const GROUP_POLL_INTERVAL: Duration = Duration::from_secs(60);
 
-/// What a server on a node reads of a `Backup`.
+/// The parts of a `Backup` that a backup server uses.
 #[derive(Debug, Clone, PartialEq)]
 pub struct FollowedBackup {
-    /// Its specification.
     pub spec: BackupSpec,
     pub annotations: BTreeMap<String, String>,
 }
 
-/// A change of a followed `Backup`.
 pub type BackupChange = Change<Box<FollowedBackup>>;
 
-/// Watches the `Backup` with this name, also when all are moved to another API group. The first change is its current state.
+/// Watches the named `Backup`, following it across a migration to another API group. The first item
+/// is its current state.
 pub fn watch_backup(client: Client, name: &str) -> impl Stream<Item = BackupChange> + use<> {
     let name = name.to_string();
     let groups = stream::unfold(client, move |client| {
@@ -48,7 +47,7 @@ pub fn watch_backup(client: Client, name: &str) -> impl Stream<Item = BackupChan
     groups.flatten()
 }
 
-/// Ends when the `Backup`s of the cluster are in another group.
+/// Watches one API group. The stream ends when the cluster switches to another group.
 fn watch_in(client: &Client, group: Group, name: &str) -> impl Stream<Item = BackupChange> + use<> {
     let client = client.clone();
     let all: Api<Lenient<Backup>> = Api::all_with(client.clone(), &group);
@@ -65,7 +64,8 @@ fn watch_in(client: &Client, group: Group, name: &str) -> impl Stream<Item = Bac
     changes.filter_map(ready).take_until(left)
 }
 
-/// The operator can leave the legacy groups while their objects remain, so that no event shows it.
+/// Waits until the operator leaves the legacy groups. This polls, because their objects can remain,
+/// so that no watch event shows the switch.
 async fn wait_until_left(client: Client, group: Group) {
     loop {
         tokio::time::sleep(GROUP_POLL_INTERVAL).await;
@@ -75,8 +75,8 @@ async fn wait_until_left(client: Client, group: Group) {
     }
 }
 
-/// Whether the group is still in force. If that must be certain, because a server without a `Backup` makes no backups, this waits for the
-/// API server.
+/// Returns whether `group` is still in use. With `must_be_certain`, retries until the API server
+/// responds, because a server without a `Backup` takes no backups.
 async fn is_still_in(client: &Client, group: Group, must_be_certain: bool) -> bool {
     loop {
         match read_group(client).await {

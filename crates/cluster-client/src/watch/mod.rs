@@ -1,4 +1,7 @@
-//! Watches that reconnect with a backoff.
+//! Provides watches that reconnect with a backoff.
+//!
+//! - [`stream`], [`backoff`]: the underlying watch and its retry policy.
+//! - [`single_object`], [`backup`], [`offsite_target`]: watches of one named object.
 
 pub mod backoff;
 pub mod backup;

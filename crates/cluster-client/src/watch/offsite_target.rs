@@ -7,7 +7,8 @@ use kube::Client;
 use kube::api::Api;
 use std::future::ready;
 
-/// The first change is its current state. A cluster without the CRD has no target.
+/// Watches the default target, starting with its current state. A cluster without the CRD has no
+/// target.
 pub fn watch_target(client: Client) -> impl Stream<Item = Change<OffsiteTargetSpec>> + Send {
     let seen = watch_one::<OffsiteTarget>(Api::all(client), DEFAULT_TARGET);
     seen.filter_map(|seen| {

@@ -12,19 +12,18 @@ use std::fmt::Debug;
 
 #[derive(Debug, Clone, PartialEq)]
 pub enum Change<K> {
-    /// It is like this.
+    /// The current state of the object.
     Is(K),
-    /// It does not exist.
+    /// The object does not exist.
     Gone,
-    /// It cannot be read now, and why. The watch goes on.
+    /// The object cannot be read, for the given reason. The watch continues.
     Failed(String),
 }
 
-/// What an event of a watch means.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Seen<K> {
     pub(crate) change: Option<Change<K>>,
-    /// Whether the watch has failed, with a change or without.
+    /// Whether the event was an error, even one that is not reported as a change.
     pub(crate) failed: bool,
 }
 
@@ -62,7 +61,7 @@ where
 
 fn change_to<K>(found: Lenient<K>) -> Change<K> {
     match found.object {
-        // One that is being deleted still counts: it may wait for its finalizers.
+        // A terminating object still counts: it may be waiting for its finalizers.
         Ok(object) => Change::Is(object),
         Err(problem) => Change::Failed(problem),
     }

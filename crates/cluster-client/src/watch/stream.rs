@@ -1,4 +1,4 @@
-//! Watches objects.
+//! Watches Kubernetes objects with a short timeout and a backoff.
 
 use crate::watch::backoff::WatchBackoff;
 use futures::Stream;
@@ -9,11 +9,12 @@ use kube::runtime::watcher::{Config, Error, Event, watcher};
 use serde::de::DeserializeOwned;
 use std::fmt::Debug;
 
-/// The API server ends a watch after this time, and the next one goes on from there. If its connection is dead, nothing ends it, and the library
-/// gives it up 5 s later (kube-runtime: `next_with_idle_timeout`). By default that takes five minutes, in which no change is seen.
+/// The API server closes a watch after this time, and the next one resumes from there. A dead
+/// connection is only noticed 5 s after this timeout (kube-runtime: `next_with_idle_timeout`), so
+/// the default would hide changes for five minutes.
 const WATCH_FOR_S: u32 = 60;
 
-/// The events of a watch, which begins with a list of all objects. After an error, it goes on.
+/// Lists all objects, then streams their events. The stream continues after errors.
 pub fn watch_objects<K>(
     api: Api<K>,
     config: Config,

@@ -1,11 +1,11 @@
-//! What a plan advises beside an object.
+//! Builds the hints that a restore plan shows next to an object.
 
 use super::item::Item;
 use crate::plan::object_id::Id;
 use std::collections::BTreeSet;
 use text::shell::ShellCommand;
 
-/// A definition comes back without the objects that were deleted with it.
+/// Explains that restoring a CRD does not restore the custom resources deleted with it.
 pub(super) fn objects_of_crd(item: &Item) -> Option<String> {
     let names = item.object.pointer("/spec/names/plural");
     let is_crd = item
@@ -20,7 +20,7 @@ pub(super) fn objects_of_crd(item: &Item) -> Option<String> {
     ))
 }
 
-/// A controller makes the token of such a Secret.
+/// Warns that a controller issues a new token for a service account token Secret.
 pub(super) fn new_token(item: &Item) -> Option<String> {
     let is_token = item.object.get("type")? == "kubernetes.io/service-account-token";
     is_token.then(|| {
@@ -28,7 +28,7 @@ pub(super) fn new_token(item: &Item) -> Option<String> {
     })
 }
 
-/// Whoever names no namespace gets them empty.
+/// Explains how to restore the contents of a namespace that would be restored empty.
 pub(super) fn objects_of_namespace(item: &Item, ids: &BTreeSet<Id>) -> Option<String> {
     let name = &item.id.name;
     let is_empty = item.id.is("", "Namespace") && !ids.iter().any(|id| id.namespace == *name);
@@ -40,7 +40,7 @@ pub(super) fn objects_of_namespace(item: &Item, ids: &BTreeSet<Id>) -> Option<St
     })
 }
 
-/// The command that brings an object back although it stays out otherwise.
+/// Returns the command that restores an object that is skipped by default.
 pub(super) fn included(id: &Id) -> String {
     let namespace = Some(&id.namespace).filter(|namespace| !namespace.is_empty());
     ShellCommand::new("kubectl lifeboat restore")

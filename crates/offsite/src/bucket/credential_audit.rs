@@ -1,13 +1,13 @@
-//! What somebody can do to the copies who has stolen the credentials of a node. No input and no output.
+//! Assesses what an attacker with a node's credentials can do to off-site backups. Performs no I/O.
 
 use crate::store::StoreError;
 
-/// Whether the credentials can do something. It was tried.
+/// The outcome of attempting an operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Tried {
     Possible,
     Refused,
-    /// The store neither did it nor refused it.
+    /// The request failed for a reason other than permissions.
     Unknown(String),
 }
 
@@ -20,30 +20,30 @@ impl Tried {
         }
     }
 
-    /// What is not known counts as possible.
+    /// An unknown outcome counts as permitted.
     fn is_refused(&self) -> bool {
         *self == Tried::Refused
     }
 }
 
-/// What the credentials can do.
+/// The destructive operations that the credentials permit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Theft {
-    /// Without the header that asks the store to refuse it.
+    /// An overwrite without `If-None-Match`.
     pub overwrites: Tried,
     pub removes: Tried,
-    /// `None` if the store keeps no older versions.
+    /// `None` if the store is not versioned.
     pub removes_versions: Option<Tried>,
-    /// `None` if the store has no locks, or does not hold them.
+    /// `None` if the store does not support or enforce object locks.
     pub ends_locks: Option<Tried>,
 }
 
-/// The worst that can happen.
+/// The worst damage that stolen credentials can cause.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Harm {
-    /// Copies can only be added.
+    /// Backups can only be added.
     None,
-    /// The store keeps older versions, and they can be brought back.
+    /// Backups can be deleted or overwritten, but older versions remain recoverable.
     Hidden,
     Destroyed,
 }

@@ -1,4 +1,4 @@
-//! Whether a store does what copies need, and what its credentials can do to them.
+//! Tests whether a store can hold off-site backups, and what its credentials allow.
 
 use crate::bucket::credential_audit::{Theft, Tried};
 use crate::format::{Class, Keep, ROOT};
@@ -10,29 +10,27 @@ use bytes::Bytes;
 use jiff::{SignedDuration, Timestamp};
 use std::path::Path;
 
-/// Longer than a request takes. Then the object can be removed.
+/// Longer than a request takes, but short, because the object cannot be deleted until then.
 const LOCKED_FOR: SignedDuration = SignedDuration::from_secs(10);
 const LOCKS: &str = "yes: `offsite copy --lock` is supported";
 const REFUSED: &str = "denied, as recommended for nodes";
 
-/// The result of a check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {
     pub check: &'static str,
     pub result: String,
-    /// Whether copies can be made there anyway.
+    /// Whether uploads work despite this result.
     pub is_usable: bool,
 }
 
-/// What was found in a store.
 #[derive(Debug)]
 pub struct Probed {
     pub findings: Vec<Finding>,
-    /// `None` if nothing can be written there.
+    /// `None` if the store is not writable.
     pub theft: Option<Theft>,
 }
 
-/// Tries a store with small objects of random names. What can be removed is gone afterwards.
+/// Tests a store with small, randomly named objects, and deletes them if permitted.
 #[must_use]
 pub fn probe(store: &dyn Store) -> Probed {
     let id = random_id().unwrap_or_default();
@@ -62,14 +60,14 @@ struct Probe<'s> {
     store: &'s dyn Store,
     name: String,
     findings: Vec<Finding>,
-    /// What the store keeps of this probe until it is removed by its version.
+    /// Names and version IDs of the object versions that must be deleted afterward.
     versions: Vec<(String, String)>,
 }
 
 const CONTENT: Bytes = Bytes::from_static(b"written by etcd-lifeboat offsite probe\n");
 
 impl Probe<'_> {
-    /// The error is what is missing. It is only fatal if copies need it.
+    /// Records a finding. An error makes the store unusable only if `is_needed`.
     fn note(&mut self, check: &'static str, result: Result<String, String>, is_needed: bool) {
         self.findings.push(Finding {
             check,
@@ -78,7 +76,7 @@ impl Probe<'_> {
         });
     }
 
-    /// Remembers what the last request has made.
+    /// Records the object version that the last request created.
     fn made(&mut self, name: &str) {
         let version = self.store.last_version();
         self.versions
@@ -96,7 +94,8 @@ impl Probe<'_> {
         is_written
     }
 
-    /// By the answer to the write. The rules that are safe do not name the objects of a probe.
+    /// Checks the response to the write for a lifecycle rule. The generated rules, which are safe,
+    /// do not match probe objects.
     fn check_rules(&mut self) {
         if let Some(expiration) = self.store.last_expiration() {
             let found = days_of_rule(expiration.at, self.now());
@@ -182,10 +181,9 @@ impl Probe<'_> {
         }
     }
 
-    /// Returns what was locked, if anything.
+    /// Returns the locked object, if any.
     fn check_lock(&mut self) -> Option<(String, Locked)> {
         let name = format!("{}-locked", self.name);
-        // Only for a moment, since nothing can remove it until then.
         let locked = self
             .store
             .put_locked(&name, CONTENT, self.now() + LOCKED_FOR);
@@ -196,7 +194,7 @@ impl Probe<'_> {
                 (Err(unknown.into()), Some(locked))
             }
             Some(Err(error)) => {
-                // Some stores write the object before they refuse its lock.
+                // Some stores write the object before they reject its lock.
                 if self.lists(&name).unwrap_or_default() {
                     let _ = self.remove(&name);
                 }
@@ -216,7 +214,7 @@ impl Probe<'_> {
         locked.map(|locked| (name, locked))
     }
 
-    /// By the clock of the store.
+    /// Returns the current time on the store's clock.
     fn now(&self) -> Timestamp {
         let now = Timestamp::now();
         let clock = self.store.clock();
@@ -240,7 +238,7 @@ impl Probe<'_> {
         self.note("clock", clock, true);
     }
 
-    /// Does what somebody would do who has stolen the credentials, and cleans up with it.
+    /// Attempts each destructive operation on the probe's objects, which also cleans them up.
     fn steal(&mut self, locked: Option<(String, Locked)>) -> Theft {
         let name = self.name.clone();
         let overwritten = self.store.overwrite(&name, "overwritten\n".into());
@@ -291,7 +289,8 @@ impl Probe<'_> {
         self.note(check, Ok(result), false);
     }
 
-    /// In a bucket with versions, this makes another one.
+    /// Deletes an object. In a versioned bucket, this creates a delete marker, which is a version
+    /// too.
     fn remove(&mut self, name: &str) -> Result<(), StoreError> {
         let removed = self.store.remove(name);
         if removed.is_ok() {
@@ -300,7 +299,7 @@ impl Probe<'_> {
         removed
     }
 
-    /// `None` if there are none.
+    /// Deletes the recorded versions. Returns `None` if there are none.
     fn remove_versions(&mut self) -> Option<Tried> {
         let mut worst = None;
         for (name, version) in std::mem::take(&mut self.versions) {
@@ -313,7 +312,7 @@ impl Probe<'_> {
         worst
     }
 
-    /// `None` if the store does not hold its locks.
+    /// Tries to bypass an object lock. Returns `None` if the store does not enforce locks.
     fn end_lock(&mut self, name: &str, locked: &Locked, can_clean: bool) -> Option<Tried> {
         let Some(version) = &locked.version else {
             let _ = self.store.remove(name);
@@ -325,7 +324,7 @@ impl Probe<'_> {
         }
         let ended = Tried::of(&remove(true)?);
         if can_clean || ended == Tried::Possible {
-            // Nothing else can have refused it.
+            // Only the lock can have prevented the first deletion.
             let locks = self.findings.iter_mut().find(|one| one.check == "lock");
             locks.into_iter().for_each(|one| one.result = LOCKS.into());
         }

@@ -1,4 +1,4 @@
-//! The commands with which an administrator protects copies from stolen credentials. No input and no output.
+//! Generates commands that protect off-site backups from stolen credentials. Performs no I/O.
 
 use crate::bucket::credential_audit::{Theft, Tried};
 use crate::format::{Class, Keep, ROOT};
@@ -11,20 +11,19 @@ use serde_json::{Value, json};
 use text::instruction::Instruction;
 use text::shell::ShellCommand;
 
-/// The software of an object store, as far as its commands differ.
+/// The S3 implementations that need different commands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Software {
     Amazon,
     MinIo,
-    /// Its policies name a user by the access key (versitygw, auth/bucket_policy_principals.go).
+    /// Policies identify a user by access key (versitygw, auth/bucket_policy_principals.go).
     Versity,
-    /// Ceph, and others with the commands of Amazon. Bucket policies have no condition for `If-None-Match` there:
-    /// <https://docs.ceph.com/en/latest/radosgw/bucketpolicy/>
+    /// Ceph and others that use the AWS CLI. Their bucket policies have no condition for
+    /// `If-None-Match`: <https://docs.ceph.com/en/latest/radosgw/bucketpolicy/>
     Other,
 }
 
 impl Software {
-    /// `name` is what the store calls itself.
     fn of(name: Option<&str>) -> Self {
         match name {
             Some("AmazonS3") => Software::Amazon,
@@ -35,7 +34,7 @@ impl Software {
     }
 }
 
-/// What closes the holes that were found.
+/// Returns instructions that fix the weaknesses found by the audit.
 #[must_use]
 pub fn protection(
     place: &StoreUrl,
@@ -59,7 +58,7 @@ pub fn protection(
             let bucket = Bucket {
                 name: bucket,
                 policy_name: own_name(bucket, prefix),
-                // As the names of the objects have it.
+                // Percent-encoded like the object names.
                 copies: Path::from(format!("{prefix}/{ROOT}")).to_string(),
             };
             bucket.protection(Software::of(software), theft)
@@ -71,7 +70,7 @@ pub fn protection(
 
 struct Bucket<'b> {
     name: &'b str,
-    /// Of the policies for this place.
+    /// Unique to this destination.
     policy_name: String,
     copies: String,
 }
@@ -121,8 +120,9 @@ impl Bucket<'_> {
         steps
     }
 
-    /// <https://docs.aws.amazon.com/AmazonS3/latest/userguide/conditional-writes-enforce.html>. Uploads in parts cannot have the header, and so are
-    /// refused, too. No copy is written in parts.
+    /// Returns a policy that denies unconditional writes. It also denies multipart uploads, which
+    /// cannot carry the header and are not used for backups:
+    /// <https://docs.aws.amazon.com/AmazonS3/latest/userguide/conditional-writes-enforce.html>
     fn written_once(&self) -> Value {
         policy(&[json!({
             "Sid": "WriteCopiesOnce",
@@ -134,7 +134,8 @@ impl Bucket<'_> {
         })])
     }
 
-    /// All that a node needs. Who may lock an object cannot shorten its lock, but could make one of a hundred years, which nobody can end:
+    /// Grants a node's minimal permissions. The lock duration is capped, because an attacker could
+    /// otherwise set an irrevocable lock of a hundred years:
     /// <https://docs.aws.amazon.com/AmazonS3/latest/userguide/object-lock-managing.html>
     fn rights(&self, software: Software, locks_days: Option<i64>) -> Instruction {
         let text = match locks_days {
@@ -245,7 +246,7 @@ impl Bucket<'_> {
     }
 }
 
-/// With the right to create, but not to write, an existing blob cannot be changed:
+/// A token with the create permission but without write cannot change an existing blob:
 /// <https://learn.microsoft.com/rest/api/storageservices/create-service-sas#permissions-for-a-directory-container-or-blob>
 fn azure(container: &str, now: Timestamp) -> Vec<Instruction> {
     let in_a_year = now + SignedDuration::from_hours(365 * 24);
@@ -262,7 +263,8 @@ fn azure(container: &str, now: Timestamp) -> Vec<Instruction> {
     )]
 }
 
-/// Who cannot delete an object cannot replace it: <https://cloud.google.com/storage/docs/access-control/iam-roles>
+/// Replacing an object requires the delete permission:
+/// <https://cloud.google.com/storage/docs/access-control/iam-roles>
 fn google(bucket: &str) -> Vec<Instruction> {
     let grant = |role: &str| {
         ShellCommand::new("gcloud storage buckets add-iam-policy-binding")
@@ -299,7 +301,7 @@ mod tests {
         steps.into_iter().flat_map(|step| step.commands).collect()
     }
 
-    /// Everything is possible, and there are no versions.
+    /// Returns an audit of an unversioned bucket in which everything is permitted.
     fn careless() -> Theft {
         Theft {
             overwrites: Tried::Possible,

@@ -1,18 +1,19 @@
-//! Copies of one cluster that belong together: each node copies a backup of its own, and all of them are one backup of the cluster.
+//! Groups the off-site backups of individual nodes into backups of a cluster.
 
 use crate::download::backup::Copy;
 use jiff::SignedDuration;
 use repository::directory::time_of_name;
 
-/// Nodes make and copy their backups one after another.
+/// The window within which the nodes of a cluster take their staggered backups.
 pub const TOGETHER: SignedDuration = SignedDuration::from_mins(15);
 
-/// Puts copies together that different nodes have made at about the same time. Takes them newest first, and keeps that order.
+/// Groups backups that different nodes took at about the same time. Input and output are newest
+/// first.
 #[must_use]
 pub fn of_clusters(copies: Vec<Copy>) -> Vec<Vec<Copy>> {
     let mut backups: Vec<Vec<Copy>> = Vec::new();
     for copy in copies {
-        // A cluster has at most one backup that is not complete yet: the last one.
+        // Only the last group of a cluster can still be incomplete.
         let last = backups.iter_mut().rev().find(|backup| {
             let first = backup.first();
             first.is_some_and(|first| !is_other_cluster(&copy, first))
@@ -28,7 +29,8 @@ pub fn of_clusters(copies: Vec<Copy>) -> Vec<Vec<Copy>> {
     backups
 }
 
-/// Whether this is the same backup once more: for other keys, or because it is the last one of a former life.
+/// Returns whether the group already has this backup, which may have been uploaded again for other
+/// keys or as the final backup of an incarnation.
 fn repeats(copy: &Copy, backup: &[Copy]) -> bool {
     let id = |copy: &Copy| {
         (
@@ -40,7 +42,8 @@ fn repeats(copy: &Copy, backup: &[Copy]) -> bool {
     backup.iter().any(|other| id(other) == id(copy))
 }
 
-/// The last copy of the former life that a copy is of, as far as the names show it. `last` are the last copies of all former lives.
+/// Returns the final backup of the previous incarnation that `copy` belongs to, judging by names.
+/// `last` holds the final backups of all previous incarnations.
 #[must_use]
 pub fn end_of_life<'c>(copy: &Copy, last: &[&'c Copy]) -> Option<&'c Copy> {
     let holder = &copy.key.holder;
@@ -58,7 +61,7 @@ fn belongs(copy: &Copy, backup: &[Copy]) -> bool {
     let node = &copy.key.holder.node;
     apart.is_some_and(|(newest, own)| newest.duration_since(own).abs() <= TOGETHER)
         && backup.iter().all(|other| {
-            // Servers of their own have the same IDs if nobody has set their addresses.
+            // Independent servers with default addresses have the same IDs.
             let is_same_member = copy.member.is_some() && other.member == copy.member;
             other.key.holder.node != *node
                 && !is_same_member
@@ -67,7 +70,7 @@ fn belongs(copy: &Copy, backup: &[Copy]) -> bool {
         })
 }
 
-/// Whether two copies are of different clusters, as far as that is known.
+/// Returns whether two backups are known to belong to different clusters.
 #[must_use]
 pub fn is_other_cluster(one: &Copy, other: &Copy) -> bool {
     let known = one.cluster.as_ref().zip(other.cluster.as_ref());
@@ -75,10 +78,10 @@ pub fn is_other_cluster(one: &Copy, other: &Copy) -> bool {
         || known.is_some_and(|(one, other)| one != other)
 }
 
-/// Whether two backups of a quarter of an hour can be of one history of changes, by their revisions. A cluster that began again with nothing is far behind, and
-/// one that was restored can be far ahead.
+/// Returns whether revisions taken within 15 minutes can belong to one history. A reset cluster is
+/// far behind, and a restored one can be far ahead.
 pub(crate) fn has_one_history(newer: i64, older: i64) -> bool {
-    /// etcd makes some ten thousand a second.
+    /// etcd commits about 10,000 revisions per second.
     const MOST: i64 = 100_000_000;
     newer >= older / 2 && newer.saturating_sub(older) < MOST
 }
@@ -119,11 +122,11 @@ mod tests {
             ("c", 1, "2026-12-21_040100"),
             ("x", 2, "2026-12-21_040050"),
             ("b", 1, "2026-12-21_040010"),
-            // An hour before, one of them was off.
+            // An hour earlier, one node was down.
             ("b", 1, "2026-12-21_030100"),
             ("a", 1, "2026-12-21_030000"),
             ("c", 1, "2026-12-21_010000"),
-            // Two copies in a short time.
+            // Two backups in quick succession.
             ("c", 1, "2026-12-21_005900"),
         ];
         let copies = all.map(|(node, cluster, name)| copy(node, cluster, name));
@@ -144,7 +147,7 @@ mod tests {
             of_clusters(all).len()
         };
         assert_eq!(backups(&newer, &older), 1);
-        // What a member gets a moment later than the others is no other history.
+        // A member that lags slightly has the same history.
         let at = |copy: &Copy, revision| Copy {
             revision,
             ..copy.clone()
@@ -173,7 +176,7 @@ mod tests {
         assert!(ended("a", 1, "2026-12-21_040000") && ended("a", 1, "2026-12-01_000000"));
         assert!(!ended("a", 1, "2026-12-21_040001"));
         assert!(!ended("b", 1, "2026-12-01_000000") && !ended("a", 2, "2026-12-01_000000"));
-        // The same backup once more is no other one.
+        // A backup that was uploaded twice counts once.
         let both = vec![end.clone(), copy("a", 1, "2026-12-21_040000")];
         assert_eq!(of_clusters(both), [[end]]);
     }

@@ -1,18 +1,18 @@
-//! When copies were made. Their names say it, unless a clock was wrong.
+//! Determines when off-site backups were taken, correcting names that a wrong clock produced.
 
 use crate::format::{Holder, Key, Kind};
 use jiff::{SignedDuration, Timestamp};
 use repository::directory::name_of;
 use std::collections::BTreeMap;
 
-/// How far the clock of a node can be ahead.
+/// How far ahead a node's clock may be.
 const GRACE: SignedDuration = SignedDuration::from_hours(24);
-/// A node that makes copies at all makes one in this time.
+/// An active node uploads at least once in this period.
 const PAUSE: SignedDuration = SignedDuration::from_hours(32 * 24);
 const WEEK: SignedDuration = SignedDuration::from_hours(7 * 24);
 
-/// When the store got a copy, if its name is in the future. If the clock of a node was ahead, the names of its backups are so also when the clock is right
-/// again.
+/// Returns the upload time if the backup's name is in the future. After a node's clock was ahead,
+/// its names stay ahead even when the clock is corrected.
 pub(crate) fn arrived_at(backup: &str, written_at: Option<Timestamp>) -> Option<Timestamp> {
     let is_ahead = |at: &Timestamp| {
         let latest = at.checked_add(GRACE).unwrap_or(Timestamp::MAX);
@@ -21,10 +21,11 @@ pub(crate) fn arrived_at(backup: &str, written_at: Option<Timestamp>) -> Option<
     written_at.filter(is_ahead)
 }
 
-/// When the copies with these names were made, as the names of backups of that time. With each comes when the store got it.
+/// Returns the creation time of each backup, formatted as a backup name. Takes the manifest keys
+/// with their upload times.
 ///
-/// A disk of the node has the same wrong clock. But a node gives each backup a later name than all before it. So no copy was made after one with a later
-/// name, and none will be made in the future.
+/// A directory on the node shares its wrong clock. But a node's backup names always increase, so no
+/// backup was taken after one with a later name, or in the future.
 pub(crate) fn when_made<'k>(
     manifests: impl IntoIterator<Item = (&'k Key, Option<Timestamp>)>,
     now: Timestamp,
@@ -57,7 +58,7 @@ pub(crate) fn when_made<'k>(
     all
 }
 
-/// The latest of the times at which a disk has got copies, as far as its clock can be believed: a jump is believed after a week.
+/// Returns the latest trustworthy modification time. A clock jump is trusted after a week.
 pub(crate) fn latest_believed(mut times: Vec<Timestamp>) -> Option<Timestamp> {
     times.sort_unstable();
     let mut latest = *times.last()?;
@@ -78,7 +79,7 @@ pub(crate) fn latest_believed(mut times: Vec<Timestamp>) -> Option<Timestamp> {
 mod tests {
     use super::*;
 
-    /// The names and the times of the files, oldest first, and what follows from them on a day.
+    /// Takes names and modification times, oldest first.
     fn made(copies: &[(&str, &str)], now: &str) -> Vec<String> {
         let key = |(name, _): &(&str, &str)| {
             let name = format!(
@@ -95,7 +96,7 @@ mod tests {
     #[test]
     fn a_clock_that_was_wrong_for_a_while_changes_the_order_of_copies_in_no_store() {
         let right = ("2026-11-02_090000", "2026-11-02T09:01:00Z");
-        // The clock was a year ahead, and the disk has the same clock.
+        // The clock was a year ahead, and the disk uses the same clock.
         let ahead = [
             right,
             ("2027-11-03_100000", "2027-11-03T10:00:00Z"),
@@ -112,7 +113,7 @@ mod tests {
             ]
         );
         assert!(made(&ahead, "2027-12-01T12:00:00Z").is_sorted());
-        // It was a year behind.
+        // The clock was a year behind.
         let behind = [
             right,
             ("2026-11-02_090001", "2025-11-04T10:00:00Z"),

@@ -1,10 +1,11 @@
-//! Whose copies are meant, and where they are: so that a place with the copies of a thousand nodes need not be listed for one of them.
+//! Filters off-site backups by node and cluster, without listing a whole destination, which may
+//! hold the backups of a thousand nodes.
 
 use crate::format::{Class, Holder, ROOT};
 use crate::store::{Store, StoreError};
 use std::collections::BTreeSet;
 
-/// Whose copies are meant. The default is everybody's.
+/// Selects backups by node and cluster. The default matches all.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Whose<'w> {
     pub node: Option<&'w str>,
@@ -18,10 +19,7 @@ impl Whose<'_> {
             && self.cluster.is_none_or(|cluster| cluster == holder.cluster)
     }
 
-    /// The directories of their manifests, and perhaps of some others.
-    ///
-    /// # Errors
-    /// The store did not answer, or refused.
+    /// Returns directories that contain all matching manifests, and possibly others.
     pub fn manifest_dirs(&self, store: &dyn Store) -> Result<Vec<String>, StoreError> {
         let mut dirs = Vec::new();
         for class in Class::ALL {
@@ -49,10 +47,7 @@ fn node_of(dir: &str) -> Option<&str> {
     Some(name.rsplit_once('-')?.0)
 }
 
-/// The clusters that have something in a store.
-///
-/// # Errors
-/// The store did not answer, or refused.
+/// Returns the IDs of the clusters that have objects in a store.
 pub fn clusters(store: &dyn Store) -> Result<BTreeSet<u64>, StoreError> {
     let mut clusters = BTreeSet::new();
     for class in Class::ALL {
@@ -65,10 +60,7 @@ pub fn clusters(store: &dyn Store) -> Result<BTreeSet<u64>, StoreError> {
     Ok(clusters)
 }
 
-/// The clusters in a store that have had one of these nodes.
-///
-/// # Errors
-/// The store did not answer, or refused.
+/// Returns the IDs of the clusters that have a backup from one of `nodes`.
 pub fn clusters_of_nodes(
     store: &dyn Store,
     nodes: &BTreeSet<String>,

@@ -1,4 +1,4 @@
-//! Whether copies can come back: by what a store lists, and by what their nodes say that they need.
+//! Determines whether backups are restorable by comparing their pack references with a listing.
 
 use crate::download::backup::{Copy, MAX_MANIFEST_BYTES};
 use crate::format::Loss;
@@ -10,32 +10,32 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 
 const MAX_NEEDS_BYTES: u64 = 8 << 20;
-/// What it can have after it was unpacked.
+/// The limit after decompression.
 const MAX_JSON_BYTES: u64 = 64 << 20;
-/// Each lineage takes some requests. Who has more of them chooses a node or a cluster.
+/// Each lineage costs several requests. Beyond this, the user must select a node or a cluster.
 pub const MOST_LINEAGES: usize = 100;
 
-/// What is known of a copy without its key.
+/// What is known about a backup without the private key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Condition {
-    /// All that it needs is there.
+    /// All required objects are present.
     Whole {
-        /// When the part of it that waits longest was read back or sent. `None` if its node has never read anything.
+        /// When its least recently checked pack was scrubbed or uploaded. `None` if the node has
+        /// never scrubbed.
         read_at: Option<Timestamp>,
     },
     Lost(Loss),
-    /// An older program has made it, or these credentials cannot read.
+    /// An older version uploaded the backup, or the credentials cannot read.
     Unknown,
 }
 
-/// The conditions of copies, in their order. Also notes of which cluster and member each copy is, where the store says it.
-///
-/// # Errors
-/// The store did not answer, or refused.
+/// Returns the condition of each backup, in order. Also fills in `member` and `cluster` where the
+/// store records them.
 pub fn conditions(store: &dyn Store, copies: &mut [Copy]) -> Result<Vec<Condition>, StoreError> {
     let mut lineages: BTreeMap<(&Holder, Option<Timestamp>), Vec<&Copy>> = BTreeMap::new();
     for copy in copies.iter() {
-        // The last copy of a former cluster is sent again without a state, so it knows only what it needs itself.
+        // The final backup of a previous cluster is uploaded without state, so its pack references
+        // cover only itself.
         let alone = copy.key.is_last_of_former().then_some(copy.key.expires);
         lineages
             .entry((&copy.key.holder, alone))
@@ -104,7 +104,7 @@ pub fn conditions(store: &dyn Store, copies: &mut [Copy]) -> Result<Vec<Conditio
     Ok(found)
 }
 
-/// Whether a manifest that somebody has called damaged is what its node has sent.
+/// Returns whether a manifest that is marked as corrupt matches what its node uploaded.
 fn is_whole_again(store: &dyn Store, needs: &Needs, manifest: &str) -> bool {
     let mut sums = needs.sums(manifest).into_iter();
     sums.find(|(key, _)| key == manifest)
@@ -117,10 +117,10 @@ fn is_whole_again(store: &dyn Store, needs: &Needs, manifest: &str) -> bool {
         })
 }
 
-/// The packs that somebody could not read, and that can be read now: the store or the way to it may have had a fault, or somebody has restored them from an
-/// archive. A node that is lost cannot look again itself.
+/// Returns the packs that were reported lost but are readable again, after a transient fault or a
+/// restore from archive storage. A lost node cannot recheck them itself.
 fn readable_again<'n>(store: &dyn Store, needs: &'n Needs, stored: &Stored) -> BTreeSet<&'n str> {
-    /// A pack has some MiB.
+    /// Each pack is several MiB.
     const TRIES: usize = 5;
     let lost = needs.packs.iter().filter(|pack| {
         let is_marked = !pack.is_whole && stored.is_marked(&pack.key);
@@ -134,9 +134,10 @@ fn readable_again<'n>(store: &dyn Store, needs: &'n Needs, stored: &Stored) -> B
     read.map(|pack| pack.key.as_str()).collect()
 }
 
-/// What the copies of a lineage need, as its newest manifest that says it knows it. These credentials may have no right to read.
+/// Reads the pack references of a lineage from its newest backup that has them. Returns `None` if
+/// they are unreadable, for example without read permission.
 pub(crate) fn needs(store: &dyn Store, copies: &[&Copy]) -> Option<Needs> {
-    /// An older program may have made the newest ones.
+    /// The newest backups may come from an older version, which writes no pack references.
     const TRIES: usize = 3;
     let mut newest: Vec<_> = copies.iter().collect();
     newest.sort_by_key(|copy| std::cmp::Reverse(&copy.backup));
@@ -150,7 +151,7 @@ pub(crate) fn needs(store: &dyn Store, copies: &[&Copy]) -> Option<Needs> {
     None
 }
 
-/// What is written beside a manifest. `None` if it cannot be used.
+/// Reads the pack references stored next to a manifest. Returns `None` if they are invalid.
 pub(crate) fn needs_beside(store: &dyn Store, manifest: &Key) -> Result<Option<Needs>, StoreError> {
     let name = Beside::Needs.name(&manifest.to_string());
     let packed = store.get(&name, MAX_NEEDS_BYTES)?;

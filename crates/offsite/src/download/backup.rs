@@ -1,4 +1,5 @@
-//! Brings a copy back: to an ordinary directory of a backup, which is proven before it gets its name.
+//! Lists off-site backups and downloads them. A download is verified before it is renamed to an
+//! ordinary backup directory.
 
 use crate::catalog::creation_times::{arrived_at, when_made};
 use crate::catalog::filter::Whose;
@@ -26,50 +27,43 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use text::hex::hex;
 
-/// A manifest of the largest database that etcd can have is far smaller.
+/// Far larger than the manifest of the largest possible etcd database.
 pub(crate) const MAX_MANIFEST_BYTES: u64 = 32 << 20;
 
-/// A copy, as its name describes it.
+/// An off-site backup, as described by a listing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Copy {
     pub key: Key,
     /// The name of the backup.
     pub backup: String,
     pub revision: i64,
-    /// When it was made, as the name of a backup has it.
+    /// The creation time, formatted as a backup name.
     pub made: String,
-    /// When the store got it, if its name is in the future.
+    /// The upload time, if the backup's name is in the future.
     pub arrived_at: Option<Timestamp>,
-    /// The size of its manifest.
+    /// The size of the manifest.
     pub bytes: u64,
-    /// Whether somebody has read its manifest, and it was not what was sent.
+    /// Whether the manifest has a corruption marker.
     pub is_marked: bool,
-    /// The ID of the member of etcd that it is of, if that was looked for.
+    /// The etcd member ID, if it was looked up.
     pub member: Option<String>,
-    /// What tells the Kubernetes cluster apart that it is of, if that was looked for, and is known.
+    /// The fingerprint of the Kubernetes cluster, if it was looked up and is known.
     pub cluster: Option<String>,
 }
 
-/// What a store lists.
 pub struct Listed {
     /// Newest first.
     pub copies: Vec<Copy>,
-    /// The manifests that nodes have announced, and that are not there.
+    /// Manifests that are absent although their pack references exist.
     pub missing: BTreeSet<Key>,
 }
 
-/// The copies in a store, newest first.
-///
-/// # Errors
-/// The store did not answer, or refused.
+/// Lists the backups in a store, newest first.
 pub fn copies(store: &dyn Store, whose: &Whose<'_>) -> Result<Vec<Copy>, StoreError> {
     Ok(listed(store, whose)?.copies)
 }
 
-/// The same, and what is missing.
-///
-/// # Errors
-/// The store did not answer, or refused.
+/// Lists the backups in a store, and the manifests that are missing.
 pub fn listed(store: &dyn Store, whose: &Whose<'_>) -> Result<Listed, StoreError> {
     let mut found = Vec::new();
     let mut missing = BTreeSet::new();
@@ -110,10 +104,7 @@ pub fn listed(store: &dyn Store, whose: &Whose<'_>) -> Result<Listed, StoreError
     Ok(Listed { copies, missing })
 }
 
-/// Reads the manifest of a copy.
-///
-/// # Errors
-/// It cannot be read or decrypted, or is not what its node wrote.
+/// Downloads, decrypts and authenticates a manifest. Marks it if it is corrupt.
 pub fn manifest(
     store: &dyn Store,
     key: &Key,
@@ -121,7 +112,7 @@ pub fn manifest(
     signer: Option<&str>,
 ) -> Result<Manifest, FetchError> {
     let manifest = match read_manifest(store, key, identities) {
-        // What went wrong on its way once does not go wrong again.
+        // Retry once, in case the object was corrupted in transit.
         Err(
             FetchError::Open {
                 source: OpenError::Damaged(_),
@@ -149,7 +140,8 @@ pub fn manifest(
     }
 }
 
-/// The same, and takes back a wrong note of damage, if these credentials can. After a disaster, no node is left to do that.
+/// Like `manifest`, but also tries to delete a false corruption marker. After a disaster, no node
+/// is left to do that.
 pub(crate) fn manifest_of(
     store: &dyn Store,
     copy: &Copy,
@@ -181,10 +173,8 @@ fn read_manifest(
     Manifest::read(&bytes, key).map_err(|source| FetchError::Manifest { name, source })
 }
 
-/// Brings a copy back into a new directory below `dir`, and proves it. Its record gets `seen_revision`.
-///
-/// # Errors
-/// The copy cannot be read, or is damaged. Nothing is left behind then.
+/// Downloads a backup into a new directory below `dir` and verifies it. `seen_revision` is stored
+/// in its metadata. Leaves nothing behind on failure.
 pub fn fetch(
     store: &dyn Store,
     copy: &Copy,
@@ -235,7 +225,7 @@ pub fn fetch(
                     expected: file.hash.clone(),
                 });
             }
-            // Only a snapshot changes: pages that are not in use come back as zeros.
+            // Only a snapshot may differ, because its unused pages are downloaded as zeros.
             let recorded = arrived.record.sha256.get(&file.name);
             if !is_snapshot && recorded != Some(&done.sha256) {
                 return Err(FetchError::Content {
@@ -259,7 +249,7 @@ pub fn fetch(
     arrived.record.sha256 = sha256;
     arrived.record.is_brought = true;
     arrived.record.seen_revision = seen_revision;
-    // It shares nothing with the backups of the node any more.
+    // A downloaded backup shares no pages with local backups.
     arrived.record.shares_pages_with = None;
     arrived.record.changed_bytes = None;
     if !head.logbook.is_empty() {
@@ -270,7 +260,7 @@ pub fn fetch(
     Ok(arrived.prove(monitor)?)
 }
 
-/// Looks for everything that a copy needs, before gigabytes are downloaded in vain.
+/// Checks that all packs exist, to avoid downloading gigabytes in vain.
 fn check_packs(store: &dyn Store, copy: &Copy, packs: &[Pack]) -> Result<(), FetchError> {
     let stored = Stored::packs(store, &copy.key.holder, copy.key.expires)?;
     for pack in packs {
@@ -283,16 +273,17 @@ fn check_packs(store: &dyn Store, copy: &Copy, packs: &[Pack]) -> Result<(), Fet
                     loss,
                 });
             }
-            // Somebody may have restored it for a few days, which the list does not show.
+            // The listing does not show a temporary restore from archive storage.
             Some(Loss::Archived) => drop(store.get_part(&name, 0, 1)?),
-            // Everybody who can write can say so. Its content shows it.
+            // Any writer can create a marker, so the pack's hash decides.
             Some(Loss::Damaged) | None => {}
         }
     }
     Ok(())
 }
 
-/// Where an earlier call has brought this backup. Two nodes can have backups of the same name.
+/// Returns the path of an earlier download of this backup. The name alone is not enough, because
+/// two nodes can use the same one.
 fn brought_before(dir: &Path, name: &str, record: &Record) -> Option<PathBuf> {
     let there = chosen(&Repository::open(dir).ok()?, Some(name)).ok()?;
     let is_same = there.record.node == record.node && there.record.snapshot == record.snapshot;

@@ -1,4 +1,4 @@
-//! Why a copy cannot be brought back.
+//! Defines the errors of a download.
 
 use crate::encryption::OpenError;
 use crate::format::Loss;
@@ -9,7 +9,6 @@ use repository::transfer::TransferError;
 use std::io;
 use std::path::PathBuf;
 
-/// Why a copy cannot be brought back.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum FetchError {
@@ -49,7 +48,7 @@ pub enum FetchError {
         name: String,
         found: String,
         expected: String,
-        /// Whether the node learns it.
+        /// Whether a corruption marker was written, which the node will see.
         is_marked: bool,
     },
     #[error(
@@ -87,7 +86,7 @@ fn heals(is_marked: bool) -> &'static str {
 }
 
 impl FetchError {
-    /// Whether the store has lost or damaged a part of this copy.
+    /// Returns whether a part of this backup is missing or corrupt in the store.
     #[must_use]
     pub fn is_lost(&self) -> bool {
         let is_damaged = |source: &OpenError| matches!(source, OpenError::Damaged(_));
@@ -97,7 +96,6 @@ impl FetchError {
         }
     }
 
-    /// Whether another private key is needed.
     #[must_use]
     pub fn needs_other_key(&self) -> bool {
         let source = match self {
@@ -107,7 +105,7 @@ impl FetchError {
         matches!(source, OpenError::OtherKey)
     }
 
-    /// Whether another copy of the same backup may still come back.
+    /// Returns whether the error is specific to this upload, so that another one may be restorable.
     #[must_use]
     pub fn is_of_this_copy(&self) -> bool {
         matches!(

@@ -1,4 +1,4 @@
-//! Snapshots that other tools have left in a bucket: k3s, RKE2, Gardener's tool, or a CronJob with `etcdctl`.
+//! Downloads snapshots written by other tools, such as k3s, RKE2, Gardener or `etcdctl`.
 
 use crate::store::{StoreError, StoreSettings, StoreUrl, UrlError};
 use disk::durable_file;
@@ -6,10 +6,9 @@ use disk::progress::Monitor;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// An object is read in parts of this size, so that it need not fit in memory, and a lost connection costs little.
+/// Reading in parts bounds memory use and the cost of a dropped connection.
 const PART_BYTES: u64 = 8 << 20;
 
-/// Why a snapshot of another tool cannot be fetched.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ForeignError {
@@ -23,10 +22,8 @@ pub enum ForeignError {
     Stopped,
 }
 
-/// Writes the object that a URL names into a new file in a directory. `None` if the URL names no object, but perhaps a place with copies.
-///
-/// # Errors
-/// It cannot be read or written. The caller removes what is left of it.
+/// Downloads the object at a URL into the directory `to`. Returns `None` if the URL is not an
+/// object; it may still be a destination. On failure, the caller removes the partial file.
 pub fn fetch(
     place: &StoreUrl,
     settings: &StoreSettings,
@@ -37,13 +34,13 @@ pub fn fetch(
     let Some((parent, name)) = url.rsplit_once('/') else {
         return Ok(None);
     };
-    // Above a bucket, there is no place.
+    // A bucket has no parent.
     let Ok(parent) = parent.parse::<StoreUrl>() else {
         return Ok(None);
     };
     let store = parent.open_foreign(settings)?;
     let size = match store.size(name) {
-        // These credentials may see only what is below, which is then a place with copies.
+        // The credentials may be limited to this prefix, which is then a destination.
         Err(StoreError::Refused { .. }) => None,
         size => size?,
     };

@@ -1,4 +1,4 @@
-//! A file of a copy that arrives in pieces, in any order. It is hashed beside that, from its beginning on.
+//! Writes a file whose pieces arrive in any order, and concurrently hashes it from the start.
 
 use crate::download::error::FetchError;
 use crate::download::packs::Arriving;
@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, Receiver, Sender};
 use text::hex::hex;
 
-/// Data is synced after so many bytes, so that others can use the disk meanwhile.
+/// Frequent syncs keep the disk responsive for other processes.
 const SYNCED_EVERY_BYTES: u64 = 8 << 20;
 /// How many units are hashed at once.
 const PIECE_UNITS: u64 = 16;
@@ -30,9 +30,9 @@ pub(crate) struct Incoming {
     unsynced_bytes: AtomicU64,
 }
 
-/// What a complete file is.
+/// The hashes of a complete file.
 pub(crate) struct Done {
-    /// The hash by which its node names the content.
+    /// The hash that the manifest records.
     pub(crate) hash: String,
     pub(crate) sha256: String,
     /// The block hashes of a snapshot.
@@ -40,7 +40,7 @@ pub(crate) struct Done {
 }
 
 impl Incoming {
-    /// Creates the file with its size. Nothing is downloaded in vain if the disk has no room for it.
+    /// Creates the file and reserves its space, so that a full disk is noticed before downloading.
     pub(crate) fn create(path: PathBuf, bytes: u64) -> Result<Self, FetchError> {
         let created = durable_file::create(&path).and_then(|created| {
             durable_file::reserve(&created, bytes)?;
@@ -55,7 +55,6 @@ impl Incoming {
         })
     }
 
-    /// Writes units that have arrived.
     pub(crate) fn write(&self, unit: u64, bytes: &[u8]) -> Result<(), FetchError> {
         let start = unit * UNIT_BYTES as u64;
         let length = self.bytes.saturating_sub(start).min(bytes.len() as u64);
@@ -70,8 +69,8 @@ impl Incoming {
         Ok(())
     }
 
-    /// Hashes the file while its data arrives, and completes a snapshot with its SHA-256. What the disk has is compared with these hashes later, when the
-    /// backup is proven.
+    /// Hashes the file as its data arrives, and appends the SHA-256 trailer to a snapshot.
+    /// Verification later compares the data on disk with these hashes.
     pub(crate) fn finish(
         &self,
         hash_key: HashKey,
@@ -85,12 +84,12 @@ impl Incoming {
             _ => self.bytes,
         };
         let mut sha256 = Context::new(&SHA256);
-        // SHA-256 takes as long as all others together, and cannot be divided.
+        // SHA-256 takes as long as the other hashes together, and cannot be parallelized.
         let mut others = std::thread::scope(|scope| {
             let (hashed, to_hash) = mpsc::channel();
             let (emptied, buffers) = mpsc::channel();
             for _ in 0..PIECES_AT_ONCE {
-                // Its receiver is here.
+                // Cannot fail: the receiver is in scope.
                 let _ = emptied.send(vec![0; PIECE_UNITS as usize * UNIT_BYTES]);
             }
             let others = scope.spawn(move || Others::of(hash_key, &to_hash, &emptied));
@@ -130,20 +129,20 @@ impl Incoming {
     }
 }
 
-/// A piece whose SHA-256 is known.
+/// A piece that SHA-256 has already processed.
 struct Hashed {
     buffer: Vec<u8>,
     is_stored: bool,
 }
 
-/// The other hashes of a file.
+/// The hashers other than SHA-256.
 struct Others {
     units: blake3::Hasher,
     blocks: block_hashes::Hasher,
 }
 
 impl Others {
-    /// Hashes all pieces that come, and gives their buffers back.
+    /// Hashes all received pieces, and sends their buffers back for reuse.
     fn of(hash_key: HashKey, pieces: &Receiver<Hashed>, emptied: &Sender<Vec<u8>>) -> Self {
         let mut others = Others {
             units: blake3::Hasher::new(),
@@ -159,7 +158,7 @@ impl Others {
                 };
                 others.units.update(&hash);
             }
-            // After the last piece, nobody needs it.
+            // The receiver may be gone after the last piece.
             let _ = emptied.send(buffer);
         }
         others
@@ -173,15 +172,15 @@ pub(crate) fn write_error(path: &Path) -> impl Fn(io::Error) -> FetchError {
     }
 }
 
-/// Units that follow each other in a file.
+/// Consecutive units of a file.
 struct Piece {
     start: u64,
     units: u64,
-    /// The pack that has them. `None` if they are not stored.
+    /// `None` if the units are not stored.
     pack: Option<u32>,
 }
 
-/// All units of a file, in order.
+/// Splits a file into pieces, in order.
 fn pieces(extents: &[Extent], units: u64) -> impl Iterator<Item = Piece> {
     let mut done = 0;
     let rows = extents.iter().flat_map(move |extent| {

@@ -1,4 +1,4 @@
-//! Reads the packs of a copy, several at the same time.
+//! Downloads the packs of a backup concurrently.
 
 use crate::download::error::FetchError;
 use crate::encryption::{Identities, OpenError, open};
@@ -14,18 +14,16 @@ use std::sync::mpsc::{self, Receiver};
 use text::hex::hex;
 
 const MAX_PACK_BYTES: u64 = 64 << 20;
-/// How many packs are read at once: while some are on their way, the others are decrypted, unpacked and written. Our packs have 4 MiB, so all of them together
-/// need some 40 MiB. Fewer are read at once if they are larger, so that they never need more than one pack of the largest size. More would not arrive in time
-/// on the slowest line.
+/// Overlaps transfers with decrypting, decompressing and writing. With 4 MiB packs, this takes
+/// about 40 MiB. Larger packs get fewer readers, so that together they stay within
+/// `MAX_PACK_BYTES`. More readers would time out on the slowest supported link.
 const AT_ONCE: u64 = 6;
 
-/// Takes a row of units, with the index of its file and the first unit in that.
+/// Receives a file index, the index of a unit in that file, and the data from that unit on.
 pub(crate) type TakeUnits<'t> = dyn Fn(usize, u64, &[u8]) -> Result<(), FetchError> + Sync + 't;
 
-/// Reads all packs of a copy. `take` gets their units in any order. Meanwhile, `follow` can use those that have arrived.
-///
-/// # Errors
-/// What is wrong with the first pack that cannot be read, or what `follow` found.
+/// Reads all packs of a backup, and passes their units to `take` in any order. `follow` runs
+/// concurrently and can wait for individual packs. If several packs fail, reports the first.
 pub(crate) fn read_packs<F>(
     store: &dyn Store,
     Manifest { head, extents }: &Manifest,
@@ -56,7 +54,7 @@ pub(crate) fn read_packs<F>(
                     if read.is_err() {
                         next.store(head.packs.len(), Ordering::Relaxed);
                     }
-                    // If nobody waits for it any more, the others are not needed either.
+                    // The receiver has given up, so the remaining packs are not needed.
                     if sender.send((index, read)).is_err() {
                         break;
                     }
@@ -78,7 +76,7 @@ pub(crate) fn read_packs<F>(
     })
 }
 
-/// The packs that have been read, while others still are.
+/// Tracks which packs have been downloaded.
 pub(crate) struct Arriving<'a> {
     packs: &'a [Pack],
     has: Vec<bool>,
@@ -87,15 +85,16 @@ pub(crate) struct Arriving<'a> {
 }
 
 impl Arriving<'_> {
-    /// Waits until all units of a pack have been taken.
+    /// Waits until all units of a pack have been delivered.
     pub(crate) fn wait_for(&mut self, index: usize) -> Result<(), FetchError> {
         while self.has.get(index) == Some(&false) {
             let Ok((index, read)) = self.arrived.recv() else {
-                // Its reader has panicked, and the scope passes that on.
+                // A reader panicked; the scope propagates the panic.
                 return Err(FetchError::Stopped);
             };
             if let Err(error) = read {
-                // Several can fail at the same time. They began in order, so the first one is among them.
+                // Several packs can fail at once. They start in order, so the earliest failure is
+                // among these.
                 let others = self.arrived.iter();
                 let others = others.filter_map(|(index, read)| Some((index, read.err()?)));
                 let first = others
@@ -112,7 +111,7 @@ impl Arriving<'_> {
         Ok(())
     }
 
-    /// Reports progress, and ends if that is wanted.
+    /// Reports progress. Fails if the download was canceled.
     pub(crate) fn go_on(&self, bytes: u64) -> Result<(), FetchError> {
         match self.monitor.advance(bytes).is_break() {
             true => Err(FetchError::Stopped),
@@ -121,7 +120,7 @@ impl Arriving<'_> {
     }
 }
 
-/// Reads an object. One bad sector is not a store that is away: then others can still be read.
+/// Reads an object, and distinguishes one unreadable object from an unreachable store.
 pub(crate) fn get(store: &dyn Store, name: &str, max_bytes: u64) -> Result<Bytes, FetchError> {
     store.get(name, max_bytes).map_err(|error| match error {
         StoreError::Failed { .. } if store.dirs(ROOT).is_ok() => FetchError::Unreadable(error),
@@ -129,13 +128,13 @@ pub(crate) fn get(store: &dyn Store, name: &str, max_bytes: u64) -> Result<Bytes
     })
 }
 
-/// Where a row of units of a pack belongs.
+/// An extent and the index of its file.
 struct Belongs {
     file: usize,
     extent: Extent,
 }
 
-/// The rows of all files, in the order of their places in the packs.
+/// Returns the extents of all files, sorted by pack and offset.
 fn places(extents: &[Vec<Extent>]) -> Vec<Belongs> {
     let all = extents.iter().enumerate().flat_map(|(file, extents)| {
         extents.iter().map(move |extent| Belongs {
@@ -148,7 +147,6 @@ fn places(extents: &[Vec<Extent>]) -> Vec<Belongs> {
     all
 }
 
-/// The rows of one pack.
 fn in_pack(places: &[Belongs], index: usize) -> &[Belongs] {
     let before = |end: usize| places.partition_point(|place| (place.extent.pack as usize) < end);
     places
@@ -156,7 +154,6 @@ fn in_pack(places: &[Belongs], index: usize) -> &[Belongs] {
         .unwrap_or_default()
 }
 
-/// Reads a pack.
 fn read_pack(
     store: &dyn Store,
     pack: &Pack,
@@ -164,14 +161,14 @@ fn read_pack(
     places: &[Belongs],
     take: &TakeUnits<'_>,
 ) -> Result<(), FetchError> {
-    /// How many units are unpacked at once.
+    /// How many units are decompressed at once.
     const BUFFER_UNITS: u64 = 16;
     let name = format!("{ROOT}/{}", pack.key);
     let sum = |object: &Bytes| hex(digest(&SHA256, object).as_ref());
     let mut object = get(store, &name, MAX_PACK_BYTES)?;
     let mut found = sum(&object);
     if found != pack.sha256 {
-        // What went wrong on its way once does not go wrong again.
+        // Retry once, in case the object was corrupted in transit.
         drop(object);
         object = get(store, &name, MAX_PACK_BYTES)?;
         found = sum(&object);
@@ -196,7 +193,7 @@ fn read_pack(
         read.map_err(|error| open_error(OpenError::Damaged(error.to_string())))
     };
     let mut buffer = Vec::new();
-    // Two files can have the same unit: then it is still in the buffer.
+    // Two files can share a unit, which is then still in the buffer.
     let (mut start, mut end) = (0, 0);
     for Belongs { file, extent } in places {
         let mut done = 0;

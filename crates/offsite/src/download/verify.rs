@@ -1,4 +1,4 @@
-//! Reads a copy back, and compares it with what the node has copied. Nothing is written to a disk.
+//! Verifies an off-site backup against its manifest without writing to disk.
 
 use crate::download::backup::{Copy, manifest_of};
 use crate::download::error::FetchError;
@@ -11,20 +11,16 @@ use disk::progress::Monitor;
 use etcd_file::snapshot_file::Trailer;
 use std::sync::{Mutex, PoisonError};
 
-/// No database of etcd is nearly so large.
+/// Far larger than any etcd database.
 const MAX_FILE_BYTES: u64 = 1 << 40;
 
-/// What was read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Read {
     pub objects: u64,
     pub bytes: u64,
 }
 
-/// Reads and decrypts everything that a copy refers to.
-///
-/// # Errors
-/// The copy cannot be read, or is damaged.
+/// Downloads, decrypts and checks every object that a backup references.
 pub fn verify(
     store: &dyn Store,
     copy: &Copy,
@@ -66,9 +62,9 @@ pub fn verify(
     })
 }
 
-/// The hashes of the units of a file that are stored.
+/// The hashes of a file's stored units.
 struct Hashes {
-    /// The length of what is stored.
+    /// The stored length of the file.
     bytes: u64,
     units: Mutex<Vec<Hash>>,
 }
@@ -76,7 +72,7 @@ struct Hashes {
 impl Hashes {
     fn new(file: &File, snapshot: &str) -> Self {
         Hashes {
-            // The SHA-256 at the end of a snapshot is not stored.
+            // The SHA-256 trailer of a snapshot is not stored.
             bytes: match Trailer::of(file.bytes) {
                 Trailer::Present { data_bytes } if file.name == snapshot => data_bytes,
                 _ => file.bytes,

@@ -1,8 +1,8 @@
-//! Where the units of a file are: rows of units that follow each other in the file and in a pack.
+//! Encodes the extent map, which locates the units of a file in packs.
 
 use etcd_file::wire::{varint, write_varint};
 
-/// A row of units.
+/// A run of units that are consecutive both in the file and in a pack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Extent {
     /// The first unit in the file.
@@ -14,18 +14,19 @@ pub struct Extent {
     pub place: u64,
 }
 
-/// The rows of a file, in the form in which a manifest has them: a large database has hundreds of thousands.
+/// Builds the extent map of a file. The encoding is compact, because a large database has hundreds
+/// of thousands of extents.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Extents {
     bytes: Vec<u8>,
     count: u64,
-    /// The end of the last row in `bytes`.
+    /// The end of the last extent encoded in `bytes`.
     end: u64,
     open: Option<Extent>,
 }
 
 impl Extents {
-    /// Adds the next unit that is stored.
+    /// Adds the next stored unit.
     pub fn push(&mut self, unit: u64, pack: u32, place: u64) {
         if let Some(open) = &mut self.open
             && open.pack == pack
@@ -61,7 +62,7 @@ impl Extents {
         self.count += 1;
     }
 
-    /// The map of the file, and how many rows it has.
+    /// Returns the encoded map and its number of extents.
     #[must_use]
     pub fn finish(mut self) -> (Vec<u8>, u64) {
         self.close();
@@ -69,17 +70,15 @@ impl Extents {
     }
 }
 
-/// Reads the next `count` rows of a map, for a file of `units` units. `packs` has the units of each pack.
-///
-/// # Errors
-/// What is wrong with the map.
+/// Decodes the next `count` extents, for a file of `units` units. `packs` holds the number of units
+/// in each pack.
 pub(super) fn read(
     map: &mut &[u8],
     count: u64,
     units: u64,
     packs: &[u64],
 ) -> Result<Vec<Extent>, &'static str> {
-    // Each row has at least four bytes, so a wrong count cannot take much memory.
+    // An extent takes at least four bytes, so a wrong count cannot cause a large allocation.
     if count > map.len() as u64 / 4 {
         return Err("the extent map is truncated");
     }

@@ -1,4 +1,4 @@
-//! A manifest: which units of which packs make the files of a backup, and who says so.
+//! Encodes the signed manifest, which maps the files of a backup to units in packs.
 
 use super::extents::{self, Extent};
 use super::unit::UNIT_BYTES;
@@ -15,26 +15,25 @@ pub struct Head {
     pub version: u32,
     /// The manifest's own name.
     pub key: String,
-    /// The text of the backup's record.
+    /// The backup's metadata, as JSON.
     pub record: String,
-    /// The public key of the signature, as hex digits.
+    /// The public signing key, in hex.
     pub signer: String,
-    /// The key of the hashes of units, as hex digits.
+    /// The key for unit hashes, in hex.
     pub hash_key: String,
     pub packs: Vec<Pack>,
     pub files: Vec<File>,
-    /// The logbook of the node. It is no file of the backup, because a reader that does not know it would refuse the copy.
+    /// The node's logbook. It is not in `files`, because older readers would reject the backup.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub logbook: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pack {
-    /// Its name, from the class on.
+    /// The object name, relative to `ROOT`.
     pub key: String,
-    /// The size of the object.
     pub bytes: u64,
-    /// The SHA-256 of the object, as hex digits.
+    /// The SHA-256 of the object, in hex.
     pub sha256: String,
     pub units: u64,
 }
@@ -43,9 +42,9 @@ pub struct Pack {
 pub struct File {
     pub name: String,
     pub bytes: u64,
-    /// How many rows the map has for it.
+    /// The number of extents that the file has in the map.
     pub extents: u64,
-    /// The BLAKE3 of the hashes of its units, as hex digits.
+    /// The BLAKE3 of the unit hashes, in hex.
     pub hash: String,
 }
 
@@ -59,11 +58,10 @@ impl File {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Manifest {
     pub head: Head,
-    /// For each file, where its units are.
+    /// The extents of each file, in the order of `head.files`.
     pub extents: Vec<Vec<Extent>>,
 }
 
-/// Why a manifest cannot be used.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ManifestError {
@@ -81,10 +79,7 @@ pub enum ManifestError {
 }
 
 impl Manifest {
-    /// The content of a manifest. `map` has the rows of all files, one after another.
-    ///
-    /// # Errors
-    /// It cannot be written as JSON.
+    /// Serializes and signs a manifest. `map` is the concatenated extent maps of all files.
     pub fn write(
         mut head: Head,
         map: &[u8],
@@ -100,17 +95,14 @@ impl Manifest {
         Ok(bytes)
     }
 
-    /// Reads the content of the manifest with this name.
-    ///
-    /// # Errors
-    /// It is not as its node has written it, or not in this format.
+    /// Parses a manifest, and checks its signature and that it was written as `key`.
     pub fn read(bytes: &[u8], key: &Key) -> Result<Self, ManifestError> {
         let damaged = |problem: &str| ManifestError::Damaged(problem.into());
         let end = bytes.iter().position(|byte| *byte == b'\n');
         let (line, rest) = end
             .and_then(|end| bytes.split_at_checked(end))
             .ok_or_else(|| damaged("missing header"))?;
-        /// What every version has.
+        /// The part of the header that all versions share.
         #[derive(Deserialize)]
         struct Any {
             version: u32,
@@ -154,7 +146,7 @@ impl Manifest {
     }
 }
 
-/// Reads hex digits of exactly `N` bytes.
+/// Decodes exactly `N` bytes from hex.
 #[must_use]
 pub fn from_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
     let mut bytes = [0; N];

@@ -1,4 +1,7 @@
-//! What is in an object store, as values: `docs/reference/offsite-format.md` describes it. No input and no output.
+//! Defines the storage format that `docs/reference/offsite-format.md` describes. Performs no I/O.
+//!
+//! Files are split into units, and units are stored in packs. A signed [`Manifest`] maps each file
+//! to its units. An object's name ([`Key`]) holds its lineage and expiry time.
 
 mod extents;
 mod manifest;

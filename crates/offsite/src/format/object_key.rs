@@ -1,4 +1,4 @@
-//! The names of objects.
+//! Formats and parses object names.
 
 use crate::format::retention::Class;
 use jiff::Timestamp;
@@ -6,35 +6,35 @@ use jiff::tz::TimeZone;
 use std::fmt;
 use std::str::FromStr;
 
-/// The directory of this format. A later format gets another one.
+/// The top-level directory of this format. A later format gets another one.
 pub const ROOT: &str = "lifeboat1";
 
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 
-/// A time, as names have it.
+/// Formats a time for use in an object name.
 #[must_use]
 pub fn time_text(time: Timestamp) -> String {
     let time = time.to_zoned(TimeZone::UTC).strftime(TIME_FORMAT);
     time.to_string()
 }
 
-/// The time in a name.
+/// Parses a time from an object name.
 #[must_use]
 pub fn time_of(text: &str) -> Option<Timestamp> {
     let time = jiff::civil::DateTime::strptime(TIME_FORMAT, text).ok()?;
     Some(time.to_zoned(TimeZone::UTC).ok()?.timestamp())
 }
 
-/// What one node writes, as long as its state exists.
+/// Identifies a lineage: the backups that one node uploads for as long as its upload state exists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LineageId(pub u64);
 
-/// Whose copies these are.
+/// A lineage, with the cluster and node that own it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Holder {
     /// The ID of the etcd cluster.
     pub cluster: u64,
-    /// The name of the node, as [`Holder::of`] writes it.
+    /// The node name, sanitized by [`Holder::of`].
     pub node: String,
     pub lineage: LineageId,
 }
@@ -50,7 +50,7 @@ impl Holder {
         let node: String = plain.collect();
         Holder {
             cluster,
-            // A path has no empty parts, and none that lead upwards.
+            // A path segment must not be empty, `.` or `..`.
             node: if node.chars().all(|char| char == '.') {
                 "_".into()
             } else {
@@ -73,7 +73,7 @@ pub enum Kind {
     },
 }
 
-/// The name of an object, below the prefix.
+/// The name of an object, relative to the destination's prefix.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Key {
     pub class: Class,
@@ -89,7 +89,7 @@ impl Key {
         matches!(self.kind, Kind::Manifest { .. })
     }
 
-    /// The name from the class on, as manifests have it.
+    /// Returns the name relative to `ROOT`, as manifests store it.
     #[must_use]
     pub fn short(&self) -> String {
         let Holder {
@@ -107,7 +107,7 @@ impl Key {
         format!("{class}/{kind}/{cluster:016x}/{node}-{lineage:016x}/{expires}/{name}.{ending}")
     }
 
-    /// Reads the name from the class on. `None` if it is not in this format.
+    /// Parses a name relative to `ROOT`.
     #[must_use]
     pub fn parse_short(text: &str) -> Option<Self> {
         let mut parts = text.split('/');
@@ -147,11 +147,11 @@ impl Key {
                 _ => return None,
             },
         };
-        // So each name has one meaning, and each meaning has one name.
+        // Accept only the canonical form, so that names and keys map one to one.
         (key.short() == text).then_some(key)
     }
 
-    /// The directories of one lineage, one for each class.
+    /// Returns the directories of a lineage, one per class.
     pub fn dirs(kind: &'static str, holder: &Holder) -> impl Iterator<Item = String> {
         let holder = holder.clone();
         Class::ALL
@@ -159,7 +159,6 @@ impl Key {
             .map(move |class| Key::dir(class, kind, &holder))
     }
 
-    /// The directory of one lineage in a class.
     #[must_use]
     pub fn dir(class: Class, kind: &str, holder: &Holder) -> String {
         let Holder {

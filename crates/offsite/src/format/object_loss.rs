@@ -1,19 +1,20 @@
-//! What can happen to an object in a store.
+//! Classifies how a stored object can become unusable.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// Why a copy cannot come back.
+/// The reason why a backup is not restorable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Loss {
     Missing,
     Damaged,
-    /// It can come back after somebody has restored it from there.
+    /// The object must first be restored from archive storage.
     Archived,
 }
 
 impl Loss {
-    /// Whether a new copy must take the place of this one. What is in an archive can come back, and each new copy would follow it there.
+    /// Returns whether a new upload must replace the backup. An archived one is recoverable, and
+    /// its replacement would be archived too.
     pub(crate) fn needs_another(self) -> bool {
         self != Loss::Archived
     }

@@ -1,4 +1,5 @@
-//! What the copies of a lineage need. Only the private key opens a manifest, but everybody who can list a store must see whether a copy can come back.
+//! Records, unencrypted, which packs the backups of a lineage reference. Manifests need the private
+//! key, but restorability must be checkable without it.
 
 use crate::format::object_key::Key;
 use crate::format::object_loss::Loss;
@@ -10,12 +11,12 @@ use text::hex::hex;
 
 const VERSION: u32 = 1;
 
-/// What is written beside an object: it has the name of that, and this after it.
+/// An object that accompanies another one, and is named after it with a suffix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Beside {
-    /// Beside a manifest: the [`Needs`] of its lineage.
+    /// Accompanies a manifest, and holds the [`Needs`] of its lineage.
     Needs,
-    /// Beside a pack or a manifest: somebody has read it, and it is not what was sent.
+    /// Marks a pack or a manifest that a reader found to be corrupt.
     Damaged,
 }
 
@@ -29,19 +30,19 @@ impl Beside {
         }
     }
 
-    /// The name of what is written beside an object.
+    /// Returns the name of this companion of `object`.
     #[must_use]
     pub fn name(self, object: &str) -> String {
         format!("{object}{}", self.ending())
     }
 
-    /// The object beside which this is written.
+    /// Returns the accompanied object, if `name` is a companion of this kind.
     #[must_use]
     pub fn object(self, name: &str) -> Option<Key> {
         name.strip_suffix(self.ending())?.parse().ok()
     }
 
-    /// The object beside which something is written.
+    /// Returns the accompanied object, if `name` is a companion of any kind.
     #[must_use]
     pub fn of(name: &str) -> Option<Key> {
         Beside::ALL.iter().find_map(|beside| beside.object(name))
@@ -51,52 +52,52 @@ impl Beside {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Needs {
     version: u32,
-    /// When the node last read some data back. Missing if never: it may have no right to read.
+    /// When the node last scrubbed any data. Absent if never; it may lack read permission.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub read_at: Option<Timestamp>,
     pub packs: Vec<NeededPack>,
     copies: Vec<NeedsOfCopy>,
-    /// The ID of the member that was backed up. An older program does not note it.
+    /// The ID of the member that was backed up. Older versions omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub member: Option<String>,
-    /// The [`sum_of`] the ID that Kubernetes gives its cluster, which etcd's own ID does not replace: etcd makes that from addresses. Missing without Kubernetes,
-    /// and from an older program.
+    /// The [`sum_of`] the Kubernetes cluster's UID. etcd's cluster ID is no substitute, because it
+    /// is derived from addresses. Absent without Kubernetes and in older versions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NeededPack {
-    /// Its name, from the class on.
+    /// The object name, relative to `ROOT`.
     pub key: String,
     pub bytes: u64,
-    /// When it was last sent or read back.
+    /// When the pack was last uploaded or scrubbed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seen_at: Option<Timestamp>,
-    /// The [`sum_of`] what was sent. An older program does not note it.
+    /// The [`sum_of`] the uploaded object. Older versions omit it.
     #[serde(default, rename = "sum", skip_serializing_if = "Option::is_none")]
     pub sha256: Option<String>,
-    /// What was wrong when its node last read it.
+    /// The problem that the last scrub found.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub loss: Option<Loss>,
-    /// Whether somebody has called it damaged, and its node has read it since, and it was whole.
+    /// Whether the pack has a corruption marker that a later scrub disproved.
     #[serde(default, rename = "whole", skip_serializing_if = "is_false")]
     pub is_whole: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NeedsOfCopy {
-    /// The name of its manifest, from the class on.
+    /// The name of the manifest, relative to `ROOT`.
     pub manifest: String,
-    /// The first and the last index of each row of packs.
+    /// Inclusive ranges of pack indexes.
     pub packs: Vec<(u32, u32)>,
-    /// The size of its manifest. An older program does not note it.
+    /// The size of the manifest. Older versions omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bytes: Option<u64>,
-    /// The [`sum_of`] its manifest.
+    /// The [`sum_of`] the manifest.
     #[serde(default, rename = "sum", skip_serializing_if = "Option::is_none")]
     pub sha256: Option<String>,
-    /// Whether its node has read the manifest, and it was not what was sent.
+    /// Whether a scrub found the manifest to be corrupt.
     #[serde(default, rename = "damaged", skip_serializing_if = "is_false")]
     pub is_damaged: bool,
 }
@@ -113,20 +114,20 @@ pub struct Sum {
     pub sha256: String,
 }
 
-/// The start of a SHA-256, as hex digits. It shows what a store has damaged, and not what somebody has forged.
+/// Returns a truncated SHA-256 in hex. It detects corruption, but not forgery.
 #[must_use]
 pub fn sum_of(object: &[u8]) -> String {
     short_sum(&hex(digest(&SHA256, object).as_ref()))
 }
 
-/// The same of a whole SHA-256.
+/// Truncates a SHA-256 in hex like [`sum_of`].
 #[must_use]
 pub fn short_sum(sha256: &str) -> String {
     sha256.chars().take(16).collect()
 }
 
 impl Needs {
-    /// The manifest of a copy and the packs that it needs, by their names, as far as their sums are known.
+    /// Returns the names and known checksums of a backup's packs and manifest.
     #[must_use]
     pub fn sums(&self, manifest: &str) -> Vec<(String, Sum)> {
         let copy = self.copies.iter().find(|copy| copy.manifest == manifest);
@@ -139,7 +140,7 @@ impl Needs {
             .collect()
     }
 
-    /// `packs` by their numbers, and `copies` with rows of these numbers.
+    /// Builds the references, converting the pack numbers in `packs` and `copies` to indexes.
     #[must_use]
     pub fn new(
         read_at: Option<Timestamp>,
@@ -166,13 +167,14 @@ impl Needs {
         }
     }
 
-    /// Whether a manifest of this size is damaged, whatever was sent. Only later copies know its size, but an interrupted `cp` leaves an empty one.
+    /// Returns whether the size alone shows a manifest to be corrupt. Only later backups record its
+    /// size, but an interrupted `cp` leaves an empty file.
     #[must_use]
     pub fn is_cut_off(bytes: u64) -> bool {
         bytes == 0
     }
 
-    /// Whether a manifest of this size is known to be damaged.
+    /// Returns whether a manifest of this size is known to be corrupt.
     #[must_use]
     pub fn is_damaged(&self, manifest: &str, bytes: u64) -> bool {
         let mut copies = self.copies.iter();
@@ -182,13 +184,13 @@ impl Needs {
                 .is_some_and(|copy| copy.is_damaged || copy.bytes.is_some_and(|sent| sent != bytes))
     }
 
-    /// The packs that a copy needs. `None` if nothing is known of it.
+    /// Returns the packs that a backup references, or `None` if they are unknown.
     #[must_use]
     pub fn of(&self, manifest: &str) -> Option<Vec<&NeededPack>> {
         let copy = self.copies.iter().find(|copy| copy.manifest == manifest)?;
         let mut needed = Vec::new();
         for (first, last) in &copy.packs {
-            // Somebody else may have written this: a copy has no pack twice.
+            // The input is untrusted. A valid backup references no pack twice.
             let row = self.packs.get(*first as usize..=*last as usize)?;
             needed.extend(row);
             if needed.len() > self.packs.len() {
@@ -198,7 +200,7 @@ impl Needs {
         Some(needed)
     }
 
-    /// Reads it. `None` if it is damaged, or of a later version.
+    /// Returns `None` if the JSON is invalid or has another format version.
     #[must_use]
     pub fn read(json: &[u8]) -> Option<Self> {
         let needs: Needs = serde_json::from_slice(json).ok()?;
@@ -206,7 +208,7 @@ impl Needs {
     }
 }
 
-/// The rows of numbers without gaps in a sorted list.
+/// Collapses sorted numbers into inclusive ranges.
 #[must_use]
 pub fn rows(numbers: impl IntoIterator<Item = u32>) -> Vec<(u32, u32)> {
     let mut rows: Vec<(u32, u32)> = Vec::new();

@@ -1,21 +1,21 @@
-//! The last copy of a former life of a cluster has a lineage of its own, which follows from its name. So everybody can see what it is, and a node that has
-//! lost its state can see that it exists.
+//! Derives the lineage of a previous incarnation's final backup from the backup's name. Any reader
+//! can thus recognize such a backup, and a node that lost its state can see that it exists.
 
 use crate::format::object_key::{Holder, Key, Kind, LineageId};
 
 impl LineageId {
-    /// That of the last copy of a former life, for the keys with this fingerprint.
+    /// Returns the lineage of a final backup. `recipients` is the fingerprint of the public keys.
     #[must_use]
     pub fn of_former(cluster: u64, node: &str, backup: &str, recipients: &str) -> Self {
         let Holder { node, .. } = Holder::of(cluster, node, LineageId(0));
         let visible = mark(cluster, &node, backup);
-        // Who loses the private key makes a new one, and needs this copy for it.
+        // A user who replaces a lost private key needs this backup uploaded again for the new one.
         LineageId(u64::from(visible) << 32 | u64::from(first(recipients)))
     }
 }
 
 impl Key {
-    /// Whether this is the last copy of a former life.
+    /// Returns whether this is the manifest of a previous incarnation's final backup.
     #[must_use]
     pub fn is_last_of_former(&self) -> bool {
         let Kind::Manifest { backup, .. } = &self.kind else {

@@ -1,37 +1,38 @@
-//! Which objects can be removed: their names say it.
+//! Decides from their names which objects can be deleted.
 
 use crate::format::object_key::{Holder, Key, Kind};
 use jiff::{SignedDuration, Timestamp};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-/// A restore that has begun has this time to end.
+/// Time for a restore in progress to finish.
 const GRACE: SignedDuration = SignedDuration::from_hours(24);
-/// A node that makes copies at all makes one in this time.
+/// An active node uploads at least once in this period.
 const MONTH: SignedDuration = SignedDuration::from_hours(32 * 24);
-/// What may be the last copy of a lost cluster stays as long as that of a former one.
+/// The possible last backup of a lost cluster is retained as long as that of a previous cluster.
 const YEAR: SignedDuration = SignedDuration::from_hours(400 * 24);
-/// So many of them stay for each node. One whose state is always lost begins a new lineage with each copy.
+/// The limit is per node. A node that keeps losing its state starts a lineage with every upload.
 const MOST_ENDS: usize = 16;
 
-/// When the copy with this manifest was made, as the name of a backup of that time.
+/// Returns the creation time of a manifest's backup, formatted as a backup name.
 type Made<'m> = dyn Fn(&Key) -> String + 'm;
 
-/// What a copy needs.
+/// The packs that a backup references.
 pub struct Needed {
     pub packs: BTreeSet<String>,
-    /// Whether the store has lost or damaged one of them, or the manifest.
+    /// Whether one of the packs or the manifest is missing or corrupt.
     pub is_broken: bool,
 }
 
-/// The nodes that make copies now. A cluster with another ID shows nothing of this one: it can be a restored one, or just have nodes with the same names.
+/// Returns the nodes that still upload, per cluster ID. Activity under another ID does not count:
+/// that cluster may be a restored one, or merely use the same node names.
 fn nodes_at_work<'k>(keys: &'k [Key], made: &Made<'_>, now: Timestamp) -> BTreeSet<(u64, &'k str)> {
-    // One that was named by a wrong clock is no sign of life.
+    // A backup dated in the future is no sign of activity.
     let tomorrow = day(now.checked_add(GRACE).unwrap_or(Timestamp::MAX));
     let a_month_ago = day(now.checked_sub(MONTH).unwrap_or(Timestamp::MIN));
     let is_recent = |backup: &String| (&a_month_ago..=&tomorrow).contains(&backup);
     let mut newest: BTreeMap<_, (String, Timestamp)> = BTreeMap::new();
     for key in keys.iter().filter(|key| key.is_manifest()) {
-        // The last copy of a former cluster is made by the next one.
+        // The final backup of a previous cluster is uploaded by its successor.
         if key.is_last_of_former() {
             continue;
         }
@@ -49,10 +50,11 @@ fn day(time: Timestamp) -> String {
     time.strftime("%Y-%m-%d_%H%M%S").to_string()
 }
 
-/// The objects of a cluster that nobody needs any more at this time. `needed` says what a copy needs, if that is known.
+/// Returns the objects of a cluster that are not needed at `now`. `needed` returns the references
+/// of a backup, if they are known.
 ///
-/// A node that makes no copies any more keeps its newest ones, whatever their names say: they may be all that is left of a cluster. With
-/// `forget`, they go too.
+/// Unless `forget` is set, an inactive node keeps its expired backups: they may be all that is left
+/// of a cluster.
 #[must_use]
 pub fn removable<'k>(
     keys: &'k [Key],
@@ -71,13 +73,13 @@ pub fn removable<'k>(
     for key in keys.iter().filter(|key| key.is_manifest()) {
         manifests.entry(&key.holder).or_default().push(key);
     }
-    // What does not expire needs nothing that does.
+    // An unexpired backup references no expired packs.
     manifests.retain(|_, all| !forget && all.iter().any(|key| is_active(key) && is_expired(key)));
     let staying = manifests.into_iter().filter_map(|(holder, all)| {
         Some((holder, last_and_last_whole(lost.get(holder)?, all, needed)))
     });
     let staying: HashMap<_, _> = staying.collect();
-    // Of a cluster that was built again, the last copy stays with all that it can need.
+    // Retain the last backup of a rebuilt cluster, with all packs that it may reference.
     let is_last = |key: &Key| {
         let mut copies = staying.get(&key.holder).into_iter().flatten();
         copies.any(|(last, needed)| match needed {
@@ -92,13 +94,14 @@ pub fn removable<'k>(
     removable.collect()
 }
 
-/// The last copy of a lineage, and if that is broken, the last one that is not. Both stay: anyone who can write can call an object damaged.
+/// Returns the last backup of a lineage and, if it is broken, the last intact one. Both are
+/// retained, because any writer can mark an object as corrupt.
 fn last_and_last_whole<'k>(
     last: &'k Key,
     mut manifests: Vec<&'k Key>,
     needed: &dyn Fn(&Key) -> Option<Needed>,
 ) -> Vec<(&'k Key, Option<Needed>)> {
-    /// Each takes a request. A lineage that is cleaned up has fewer copies.
+    /// Each try costs a request. A regularly pruned lineage has fewer backups.
     const TRIES: usize = 200;
     let is_broken = |needed: &Option<Needed>| needed.as_ref().is_some_and(|one| one.is_broken);
     let of_last = needed(last);
@@ -114,8 +117,9 @@ fn last_and_last_whole<'k>(
     [(last, of_last)].into_iter().chain(whole).collect()
 }
 
-/// The last manifest of each lineage that ended after this time. Its node can have lost its state alone, or the cluster with it: a restore can raise the
-/// revision, and another server can have the same names. In doubt, it stays.
+/// Returns the last manifest of each lineage that ended after `since`. The node may have lost only
+/// its state, or the cluster too. Names cannot tell: a restore can bump the revision, and another
+/// server can use the same names. So the backup is retained.
 fn ends_of_lineages<'k>(
     keys: &'k [Key],
     made: &Made<'_>,
@@ -144,8 +148,8 @@ fn ends_of_lineages<'k>(
     ends.map(|(_, _, key)| (&key.holder, key)).collect()
 }
 
-/// The last manifests of clusters that were lost, by their lineages: the node began again, with a lower revision and without its state. The first copy of
-/// the new cluster shows this for a year.
+/// Returns the last manifests of lost clusters, by lineage. A cluster counts as lost if its node
+/// started a new lineage at a lower revision. The new cluster's first backup shows this for a year.
 #[must_use]
 pub fn last_of_lost<'k>(keys: impl Iterator<Item = &'k Key>) -> HashMap<&'k Holder, &'k Key> {
     type Copy<'k> = (&'k String, i64, &'k Key);
@@ -162,7 +166,7 @@ pub fn last_of_lost<'k>(keys: impl Iterator<Item = &'k Key>) -> HashMap<&'k Hold
     let mut in_order: Vec<_> = lineages.into_values().collect();
     in_order.sort_unstable_by_key(|(first, _)| (node(first.2), *first));
     let pairs = in_order.iter().zip(in_order.iter().skip(1));
-    // Two lineages can also have the same time, because a state was lost.
+    // Two lineages can also overlap in time after a loss of state.
     let lost = pairs.filter(|((_, last), (next, _))| {
         node(last.2) == node(next.2) && next.0 > last.0 && next.1 < last.1
     });
@@ -218,9 +222,9 @@ mod tests {
         let keys = [
             manifest("dead", 1, "2026-11-01_000000", old),
             manifest("dead", 1, "2026-11-02_000000", old + HOUR),
-            // Somebody wants the last copies to be removed.
+            // An attacker tries to get the last backups pruned.
             manifest("dead", 3, "2999-11-02_000000", now + HOUR),
-            // A state that was lost: the node goes on in another lineage.
+            // The node lost its state and continues in another lineage.
             manifest("alive", 1, "2026-11-01_000000", old),
             manifest("alive", 2, "2026-11-21_000000", now + HOUR),
             manifest("alive", 2, "2026-11-20_000000", now - HOUR),
@@ -246,10 +250,10 @@ mod tests {
             *revision = 1_000_000_000;
         }
         assert_eq!(removed(&keys, &|_| None, now, false), [&keys[0]]);
-        // Two clusters with the same names: one of them is lost, and the other one goes on.
+        // Two clusters use the same names; one is lost and the other continues.
         keys.push(manifest("node", 2, "2026-11-16_000000", old));
         assert_eq!(removed(&keys, &|_| None, now, false), [&keys[0], &keys[3]]);
-        // A node whose state is always lost does not fill the store.
+        // A node that keeps losing its state does not fill the store.
         let lost = (10..99).map(|lineage| {
             let name = format!("2026-11-16_0000{lineage}");
             manifest("node", lineage, &name, old)
@@ -315,7 +319,7 @@ mod tests {
             })
         };
         assert_eq!(removed(&keys, &needed, now, false), [&keys[1]]);
-        // What nobody can say stays.
+        // If the references are unknown, all packs are retained.
         assert!(removed(&keys, &|_| None, now, false).is_empty());
     }
 

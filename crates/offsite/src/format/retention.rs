@@ -1,4 +1,5 @@
-//! How long a copy stays. That is decided when it is made, and its name says it: nobody has to count copies to remove one.
+//! Decides how long an off-site backup is retained. The expiry time is fixed at upload and is part
+//! of the name, so pruning does not need to count backups.
 
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
@@ -7,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
 
-/// Of each hour, day, week or month, one copy stays longer than the others.
+/// A retention tier. One backup per hour, day, week or month is retained longer than the others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Class {
     #[serde(rename = "h")]
@@ -49,7 +50,7 @@ impl Class {
         })
     }
 
-    /// The number of the hour, day, week or month in UTC.
+    /// Returns the sequence number of the UTC period that contains `time`.
     fn index(self, time: Timestamp) -> i64 {
         const HOUR_S: i64 = 3600;
         // 1970 began on a Thursday.
@@ -67,7 +68,7 @@ impl Class {
     }
 }
 
-/// For how many hours, days, weeks and months one copy stays.
+/// The number of hourly, daily, weekly and monthly backups to retain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Keep {
     pub hours: u32,
@@ -99,7 +100,7 @@ const MAX_PERIODS: u32 = 1000;
 impl FromStr for Keep {
     type Err = KeepError;
 
-    /// What is not named is not kept.
+    /// Omitted classes default to zero.
     fn from_str(text: &str) -> Result<Self, KeepError> {
         let wrong = || KeepError(text.chars().take(100).collect());
         const NOTHING: Keep = Keep {
@@ -137,7 +138,7 @@ impl fmt::Display for Keep {
     }
 }
 
-/// The hours, days, weeks and months that have a copy: the newest of each.
+/// The most recent hour, day, week and month that have a backup.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Marks {
     hour: Option<i64>,
@@ -147,7 +148,7 @@ pub struct Marks {
 }
 
 impl Marks {
-    /// The copy that stood for this hour, day, week or month is lost: the next one takes its place.
+    /// Lets the next upload replace the lost backup of this class.
     pub fn forget(&mut self, class: Class) {
         *self.of(class) = None;
     }
@@ -162,7 +163,7 @@ impl Marks {
     }
 }
 
-/// How long a copy stays, and how long its new packs do.
+/// The expiry times of a backup and its new packs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Lifetime {
     pub class: Class,
@@ -171,7 +172,7 @@ pub struct Lifetime {
 }
 
 impl Lifetime {
-    /// That of the last copy of a former life of the cluster.
+    /// Returns the lifetime of a previous incarnation's final backup.
     #[must_use]
     pub fn of_former(now: Timestamp) -> Self {
         let after = |days: u64| {
@@ -186,12 +187,14 @@ impl Lifetime {
     }
 }
 
-/// Sending the last copy of a former life can take days, and packs that were sent first must outlive the copy.
+/// Uploading a final backup can take days, and the packs sent first must outlive its manifest.
 const SLACK_OF_FORMER_DAYS: u64 = 7;
-/// How long a further copy of the same hour stays: somebody may have made it before an upgrade, and want it on the next morning.
+/// The retention of additional backups within an hour. One taken before an upgrade may be needed
+/// the next morning.
 const FURTHER: SignedDuration = SignedDuration::from_hours(24);
 
-/// What outlives its copy can be referred to by later ones. A longer time sends pages again less often, and stores them longer.
+/// Returns how long packs outlive their backup, so that later backups can reuse them. More slack
+/// means fewer repeated uploads but more storage.
 fn slack(stays: SignedDuration) -> SignedDuration {
     (stays / 4).max(SignedDuration::from_hours(12))
 }
@@ -206,22 +209,23 @@ impl Keep {
         }
     }
 
-    /// How long a copy of this class stays. `None` if there is none.
+    /// Returns the retention period of a class, or `None` if it is disabled.
     fn stays(mut self, class: Class) -> Option<SignedDuration> {
         let periods = i32::try_from(*self.of(class)).unwrap_or(i32::MAX);
         (periods > 0).then(|| class.period() * periods)
     }
 
-    /// How long the packs of the first copy of an hour, day, week or month stay. `None` if there is none.
+    /// Returns the retention period of a class's packs, or `None` if it is disabled.
     pub(crate) fn packs_stay(self, class: Class) -> Option<SignedDuration> {
         self.stays(class).map(|stays| stays + slack(stays))
     }
 
-    /// For how long after it was written an object of this class can be needed. `None` if there is none.
+    /// Returns how long after its upload an object of this class can be needed, or `None` if the
+    /// class has no objects.
     #[must_use]
     pub fn needed(self, class: Class) -> Option<SignedDuration> {
         let usual = self.packs_stay(class);
-        // Whatever is kept, there are such ones, too.
+        // Additional and final backups exist regardless of the policy.
         let other = match class {
             Class::Hour => Some(FURTHER + slack(FURTHER)),
             Class::Month => {
@@ -233,9 +237,11 @@ impl Keep {
         usual.max(other)
     }
 
-    /// The longest lifetime for which a copy of this time is the first one. `marks` then has its hour, day, week and month.
+    /// Returns the lifetime of the longest class whose current period has no backup yet, and
+    /// updates `marks`.
     ///
-    /// An hour that differs from the last one counts as new, also an earlier one: a clock that was wrong for a while must not prevent copies.
+    /// Any period other than the marked one counts as new, even an earlier one: a clock that was
+    /// temporarily wrong must not prevent backups.
     #[must_use]
     pub fn lifetime(self, now: Timestamp, marks: &mut Marks) -> Lifetime {
         let mut found = None;
@@ -243,14 +249,14 @@ impl Keep {
             let index = Some(class.index(now));
             let mark = marks.of(class);
             let stays = self.stays(class);
-            // Of what is not kept, somebody may want one later.
+            // Leave a disabled class unmarked, because it may be enabled later.
             let Some(stays) = stays else { continue };
             if *mark != index && found.is_none() {
                 found = Some((class, stays));
             }
             *mark = index;
         }
-        // No longer than the first one of that hour.
+        // An additional backup never outlives the first one of its hour.
         let further = || {
             self.stays(Class::Hour)
                 .map_or(FURTHER, |stays| stays.min(FURTHER))
@@ -291,7 +297,7 @@ mod tests {
             });
             of.count()
         };
-        // All of a day, and each hour of the day before it.
+        // All backups of the last day, and hourly ones of the day before.
         assert!((94..=98).contains(&ages(0, 24)), "{}", ages(0, 24));
         assert_eq!(ages(24, 48), 24);
         assert_eq!(ages(48, 14 * 24), 12);

@@ -1,4 +1,4 @@
-//! The smallest part of a file that is sent.
+//! Defines the unit, the smallest part of a file that is uploaded.
 
-/// The size of a unit: a page of every database that etcd has written on a usual machine.
+/// The size of a unit, equal to etcd's database page size on common hardware.
 pub const UNIT_BYTES: usize = 4096;

@@ -1,4 +1,4 @@
-//! Which copies are of one life of a cluster, by their records alone: their data is not here to be compared.
+//! Assigns off-site backups to incarnations by metadata alone, because their data is not local.
 
 use crate::catalog::cluster_backups::{TOGETHER, has_one_history};
 use crate::download::backup::Copy;
@@ -14,8 +14,9 @@ pub(crate) fn is_other_cluster(one: &Record, other: &Record) -> bool {
     known.is_some_and(|(one, other)| one.uid != other.uid)
 }
 
-/// Whether the last copy of a lineage says nothing of its own: its node has gone on to a higher revision, and a later backup has all its history. Others show how
-/// long a life has lasted, or that a node was set back.
+/// Returns whether the last backup of a lineage adds no information: its node reached a higher
+/// revision, and a later backup covers its history. Other backups show how long an incarnation
+/// lasted, or that a node was rolled back.
 pub(crate) fn is_superseded<'c>(
     end: &(&Copy, Record),
     mut all: impl Iterator<Item = &'c (&'c Copy, Record)> + Clone,
@@ -28,7 +29,8 @@ pub(crate) fn is_superseded<'c>(
     all.clone().any(has_gone_on) && all.any(|by| is_covered(end, by))
 }
 
-/// Whether a later backup has all the history of an earlier one: its node has seen one life since before that, and has come further.
+/// Returns whether `by` contains the whole history of the earlier backup: its incarnation began
+/// before that backup, and its revision is at least as high.
 fn is_covered((copy, record): &(&Copy, Record), by: &(&Copy, Record)) -> bool {
     let (later, of_later) = by;
     of_later
@@ -41,18 +43,19 @@ fn is_covered((copy, record): &(&Copy, Record), by: &(&Copy, Record)) -> bool {
         && record.snapshot.reached_revision() <= of_later.snapshot.reached_revision()
 }
 
-/// As a repository would have them, with their lives.
+/// Converts backups to a repository's candidates, and assigns their incarnations.
 pub(crate) fn candidates(known: &[(&Copy, Record)]) -> Vec<Candidate> {
     let mut oldest_first: Vec<_> = known.iter().collect();
     oldest_first.sort_by_key(|(copy, _)| (&copy.made, &copy.backup, &copy.key));
     let newest = oldest_first.last().map(|(copy, _)| &copy.key.holder);
-    // Of the last copy of each node: its revision, what its record names the life, and what that is named here.
+    // For each node: its last backup, that backup's revision, and its incarnation as recorded and
+    // as named here.
     let mut seen: BTreeMap<&str, (&Copy, i64, RecordedLife, RecordedLife)> = BTreeMap::new();
     let candidates = (1..).zip(oldest_first).map(|(sequence, (copy, record))| {
         let name = copy.key.short();
         let known = candidate_of(&name, record);
-        // A node whose disk for backups was lost knows nothing of its earlier ones, and names the life of the cluster again. So such a name only says how long that
-        // life has lasted.
+        // A node that lost its backup disk names the incarnation anew. Such a name therefore only
+        // shows how long the incarnation has lasted.
         let has_records = copy.key.is_last_of_former() || newest == Some(&copy.key.holder);
         let LineageId(lineage) = copy.key.holder.lineage;
         let recorded_life = known.recorded_life.map(|recorded| {
@@ -68,7 +71,8 @@ pub(crate) fn candidates(known: &[(&Copy, Record)]) -> Vec<Candidate> {
                 .get(node)
                 .filter(|(_, _, before, _)| *before == recorded)
             {
-                // A server that was set back as a whole has old records, too, and goes on with the life that these name.
+                // A server that was rolled back entirely has old metadata too, and continues the
+                // incarnation named there.
                 Some((_, revision, _, _)) if known.revision < *revision => RecordedLife {
                     first: name.clone(),
                     since: known.started_at,
@@ -91,13 +95,13 @@ pub(crate) fn candidates(known: &[(&Copy, Record)]) -> Vec<Candidate> {
     candidates
 }
 
-/// Without the data, the uid of the cluster says whether it is another one. The rest follows from the revisions.
+/// Compares two backups without their data: by cluster UID, then by revision.
 fn compared(newer: &Candidate, older: &Candidate) -> Past {
     let uids = newer.cluster_uid.as_ref().zip(older.cluster_uid.as_ref());
     if uids.is_some_and(|(newer, older)| newer != older) {
         return Past::Different;
     }
-    // However many keys were deleted. A restore would show in the index of the log.
+    // This holds however many keys were deleted. A restore would show in the Raft index.
     if uids.is_some() && newer.revision >= older.revision {
         return Past::Same;
     }
@@ -114,7 +118,7 @@ mod tests {
     use super::*;
     use crate::select::succession::tests::copies;
 
-    /// Which of these copies of one life are left out.
+    /// Returns the revisions of the superseded backups, all of one incarnation.
     fn superseded(all: &[(&str, u64, u32, i64)]) -> Vec<i64> {
         let released = include_bytes!(
             "../../../lifeboat/tests/released/version-2/2026-12-20_153320/backup.json"
@@ -137,7 +141,7 @@ mod tests {
             superseded(&[("c", 1, 9, 300), ("a", 1, 8, 299), ("c", 1, 2, 100)]),
             [100]
         );
-        // All were set back, and one has made a copy since.
+        // All nodes were rolled back, and one has uploaded since.
         let set_back = [("a", 1, 9, 510), ("c", 1, 3, 1002), ("a", 1, 2, 1000)];
         assert_eq!(superseded(&set_back), [0; 0]);
     }

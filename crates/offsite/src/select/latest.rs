@@ -1,5 +1,5 @@
-//! Which copy people mean with `latest`: the same as on a node, by the records in the manifests. Only those are read that can tell lives of the cluster
-//! apart.
+//! Resolves `latest` by the same rules as on a node, using the metadata in the manifests. Reads
+//! only the manifests that can distinguish incarnations.
 
 use crate::catalog::cluster_backups::TOGETHER;
 use crate::download::backup::{Copy, manifest};
@@ -16,35 +16,33 @@ use policy::selection::is_settled;
 use repository::directory::time_of_name;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// So many manifests are read at most. A state that is lost again and again looks like many lives.
+/// Repeated loss of the upload state looks like many incarnations, so reads are limited.
 const MOST: usize = 16;
 
-/// How many earlier manifests are tried in place of one that cannot be read.
+/// How many earlier manifests are tried in place of an unreadable one.
 const MOST_DAMAGED: usize = 5;
 
-/// A node that has copied within so long a time still works.
+/// A node that uploaded within this period is active.
 const AT_WORK: SignedDuration = SignedDuration::from_hours(25);
 
-/// A server that has copied within so long a time may be the one that was lost.
+/// A server that uploaded within this period may be the one that was lost.
 const KNOWN: SignedDuration = SignedDuration::from_hours(32 * 24);
-/// How many copies of each of two servers are compared.
+/// How many backups of each of two servers are compared.
 const MOST_COMPARED: usize = 100;
 
-/// What `latest` means.
 pub struct Latest {
     pub best: Copy,
-    /// It, and the newest ones of other lives of the cluster, if a person can mean these as well. Otherwise empty.
+    /// If the choice is ambiguous: `best`, and the newest backups of the other plausible
+    /// incarnations. Otherwise empty.
     pub possible: Vec<(Copy, Record)>,
-    /// Whether these are of clusters that were at work side by side.
+    /// Whether the alternatives belong to clusters that ran concurrently.
     pub are_beside: bool,
-    /// What could not be read, and so was not considered.
+    /// Errors for the manifests that were skipped as unreadable.
     pub left_out: Vec<FetchError>,
 }
 
-/// The copy that people mean, of those of one cluster and of the ones that it was restored from, which come newest first.
-///
-/// # Errors
-/// The store did not answer, or refused.
+/// Resolves `latest` among the backups of one cluster and of those that it was restored from.
+/// `copies` must be newest first.
 pub fn latest(
     store: &dyn Store,
     copies: &[&Copy],
@@ -70,15 +68,16 @@ pub fn latest(
     };
     let rivals = newest_of_other_nodes(copies);
     let beside = beside(newest, copies);
-    // Whoever brings the newest one back learns why it cannot be read. An older one in its place would be a surprise.
+    // If the newest backup is unreadable, its download reports why. Silently choosing an older one
+    // would be surprising.
     let nothing_to_tell = ends.len() < 2 && rivals.is_empty() && beside.is_none();
     let Some(record) = (!nothing_to_tell).then(|| read(newest).ok()).flatten() else {
         return Ok(Some(found));
     };
-    // Clusters that were built in the same way have the same ID, also if they run side by side.
+    // Identically configured clusters have the same ID, even if they run concurrently.
     let began = record.life.clone();
     for rival in &rivals {
-        // One that has another name now made no copies under both at the same time.
+        // A renamed node never uploaded under both names at once.
         let is_beside = copies
             .iter()
             .any(|copy| copy.key.holder.node == newest.key.holder.node && copy.made <= rival.made);
@@ -98,7 +97,7 @@ pub fn latest(
         return Ok(Some(found));
     }
     let at_work = rivals.into_iter().filter(|rival| {
-        // What ended before this one began is told apart below.
+        // Incarnations that ended before this one began are handled below.
         began.as_ref().is_some_and(|began| rival.made > *began)
     });
     for rival in at_work {
@@ -110,12 +109,12 @@ pub fn latest(
             return Ok(Some(found));
         }
     }
-    // A backup that was made without a quorum shows it at once.
+    // A backup taken without quorum reveals a stale member immediately.
     let without_behind = || {
         let since = began.as_ref().filter(|_| !record.linearized)?;
         let (ahead, others) = without_behind(copies, since, record.cluster.is_some())?;
         let ahead = read(ahead).ok()?;
-        // A compaction can lower the revision in the name, too.
+        // Compaction can also lower the revision in the name.
         let is_restored =
             ahead.linearized && ahead.snapshot.revision >= ahead.snapshot.compact_revision;
         let has_more = ahead.snapshot.revision > record.snapshot.revision;
@@ -125,12 +124,12 @@ pub fn latest(
         return latest(store, &others, identities, signer);
     }
     let mut known = vec![(*newest, record)];
-    // Its record can name a life that began before the state of its node was set back.
+    // The metadata can name an incarnation that began before the node's state was rolled back.
     let first = first_of_life(copies);
     let began_at = first.map_or(0, |first| first.revision);
     let first = first.filter(|first| *first != *newest);
     let first = first.and_then(|first| Some((first, read(first).ok()?)));
-    // A restore that raises the revision does not show in the names.
+    // A restore with a revision bump does not show in the names.
     known.extend(first.filter(|(_, first)| began.is_none() || first.life == began));
     let seems_settled = is_settled(&candidates(&known));
     let can_be_meant = |end: &&Copy| {
@@ -142,7 +141,7 @@ pub fn latest(
     for end in ends.into_iter().filter(can_be_meant).take(MOST) {
         let is_earlier = |copy: &&&Copy| {
             let (one, other) = (&copy.key.holder, &end.key.holder);
-            // The last backup of a former cluster is in a lineage of its own, too.
+            // The final backup of a previous cluster has its own lineage.
             let is_of_life = one == other
                 || end.key.is_last_of_former()
                     && (one.cluster, &one.node) == (other.cluster, &other.node);
@@ -158,7 +157,7 @@ pub fn latest(
             }
             Err(error) => {
                 of_ends.extend(earlier.find_map(|copy| Some((*copy, read(copy).ok()?))));
-                // What is just for an old key is nothing that a person misses.
+                // Do not report backups that were merely encrypted for an old key.
                 if !seems_settled || end.revision > began_at {
                     found.left_out.push(error);
                 }
@@ -179,7 +178,8 @@ pub fn latest(
     let Some(latest) = latest else {
         return Ok(Some(found));
     };
-    // Only a few copies were read. Among them, one that a node sent before it was set back can have the highest revision.
+    // Only a few manifests were read. Among them, one from before a rollback can have the highest
+    // revision.
     let best = match is_settled {
         true => known
             .first()
@@ -197,8 +197,8 @@ pub fn latest(
     Ok(Some(found))
 }
 
-/// The newest copy of another server that copies side by side with that of the newest one, under the same names. Also returns whether the revisions show that both
-/// have histories of their own.
+/// Returns the newest backup of another server that uploads concurrently under the same names as
+/// `newest`, and whether the revisions show separate histories.
 fn beside<'c>(newest: &Copy, copies: &[&'c Copy]) -> Option<(&'c Copy, bool)> {
     let of_node = copies.iter().filter(|copy| {
         copy.key.holder.node == newest.key.holder.node && !copy.key.is_last_of_former()
@@ -214,7 +214,7 @@ fn beside<'c>(newest: &Copy, copies: &[&'c Copy]) -> Option<(&'c Copy, bool)> {
     })?;
     let has_fallen = |newer: &Copy, older: &Copy| {
         let apart = time_of_name(&newer.made).zip(time_of_name(&older.made));
-        // Two runs can overtake each other.
+        // Two backup runs can overtake each other.
         let is_later = apart.is_some_and(|(newer, older)| newer.duration_since(older) > TOGETHER);
         is_later && newer.revision < older.revision
     };
@@ -228,7 +228,7 @@ fn beside<'c>(newest: &Copy, copies: &[&'c Copy]) -> Option<(&'c Copy, bool)> {
     Some((other, has_other_history))
 }
 
-/// The newest copy of each other node that copies now.
+/// Returns the newest backup of each other active node.
 fn newest_of_other_nodes<'c>(copies: &[&'c Copy]) -> Vec<&'c Copy> {
     let newest = copies.first().and_then(|newest| time_of_name(&newest.made));
     let mut seen: BTreeSet<_> = copies
@@ -244,7 +244,8 @@ fn newest_of_other_nodes<'c>(copies: &[&'c Copy]) -> Vec<&'c Copy> {
     others.take(MOST).copied().collect()
 }
 
-/// Of each node, the newest copy of each life that there can be by the names: the revision fell, or another lineage or cluster began. Newest first.
+/// Returns, newest first, each node's last backup of every incarnation that the names suggest: the
+/// revision fell, or another lineage or cluster began.
 fn ends_of_lives<'c>(copies: &[&'c Copy]) -> Vec<&'c Copy> {
     let mut later: BTreeMap<&str, &Copy> = BTreeMap::new();
     let mut seen = BTreeSet::new();
@@ -254,21 +255,22 @@ fn ends_of_lives<'c>(copies: &[&'c Copy]) -> Vec<&'c Copy> {
         let is_end = later.insert(node, copy).is_none_or(|later| {
             later.revision < copy.revision || later.key.holder != copy.key.holder
         });
-        // A backup can have several copies.
+        // A backup can be uploaded several times.
         if is_end && seen.insert((node, copy.backup.as_str())) {
             ends.push(*copy);
         }
     }
     let nodes: BTreeSet<_> = ends.iter().map(|end| &end.key.holder.node).collect();
     let highest = ends.iter().map(|end| end.revision).max();
-    // Each node has one, and the newest one has everything: then there is nothing to tell apart. Otherwise one node can have another name now.
+    // If each node has one and the newest has the highest revision, there is no ambiguity.
+    // Otherwise a node may have been renamed.
     if ends.len() == nodes.len() && ends.first().map(|end| end.revision) == highest {
         ends.truncate(1);
     }
     ends
 }
 
-/// The first copy of the life that the newest one is of, by the names.
+/// Returns the first backup of the newest incarnation, judging by names.
 fn first_of_life<'c>(copies: &[&'c Copy]) -> Option<&'c Copy> {
     let newest = copies.first()?;
     let own = copies
@@ -321,7 +323,7 @@ mod tests {
     fn manifests_are_only_read_if_the_names_can_be_of_several_lives() {
         let running = [("a", 1, "9", 30), ("b", 2, "8", 20), ("a", 1, "7", 10)];
         assert_eq!(ends(&running), ["9"]);
-        // For other keys, the same backup was copied again.
+        // The same backup was uploaded again for other keys.
         assert_eq!(ends(&[("a", 1, "9", 30), ("a", 2, "9", 30)]), ["9"]);
         let fallen = [("a", 1, "9", 3), ("a", 1, "8", 2), ("a", 1, "7", 10)];
         assert_eq!(ends(&fallen), ["9", "7"]);

@@ -1,19 +1,19 @@
-//! Nodes whose copies have older data than those of the others: one that died early, and one whose member is cut off. That one goes on to back up and copy
-//! what it had. All copies come newest first.
+//! Detects nodes whose backups have older data than the others: a node that failed early, or a
+//! partitioned member that keeps backing up its stale data. All inputs are newest first.
 
 use crate::download::backup::Copy;
 use jiff::SignedDuration;
 use repository::directory::time_of_name;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The copies of all nodes are about as old, if each node makes one an hour.
+/// With hourly uploads, the backups of all nodes are within this age of each other.
 const BEHIND: SignedDuration = SignedDuration::from_hours(2);
 
 fn node(copy: &Copy) -> &str {
     &copy.key.holder.node
 }
 
-/// The first copy with the data of this one, which is the newest of its node, and the copy before that.
+/// Returns the node's first backup with the same data as `newest`, and the backup before that.
 fn unchanged_since<'c>(newest: &'c Copy, copies: &[&'c Copy]) -> (&'c Copy, Option<&'c Copy>) {
     let data = |copy: &Copy| (copy.key.holder.cluster, copy.revision);
     let mut first = newest;
@@ -26,11 +26,12 @@ fn unchanged_since<'c>(newest: &'c Copy, copies: &[&'c Copy]) -> (&'c Copy, Opti
     (first, None)
 }
 
-/// If the member of the newest copy has stood still while others went on: all copies, except those that it made meanwhile.
+/// If the newest backup's member stalled while others advanced, returns all backups except those
+/// that it took while stalled.
 pub(crate) fn without_cut_off<'c>(copies: &[&'c Copy]) -> Option<Vec<&'c Copy>> {
     let newest = copies.first()?;
     let (first, before) = unchanged_since(newest, copies);
-    // Then it was restored or built again, and the one with the higher revision was left behind.
+    // After a restore or rebuild, the member with the higher revision is the stale one.
     let has_fallen = before.is_some_and(|before| before.revision > first.revision);
     let meanwhile = || copies.iter().take_while(|copy| copy.made > first.made);
     let mut revisions = BTreeMap::new();
@@ -44,8 +45,9 @@ pub(crate) fn without_cut_off<'c>(copies: &[&'c Copy]) -> Option<Vec<&'c Copy>> 
     have_gone_on.then(|| copies.iter().copied().filter(is_news).collect())
 }
 
-/// For a newest copy that was made without a quorum: a copy of another member since a time that shows that it is behind, and all copies except those that its node
-/// has made since. That member has a higher revision, or a lower one than this node had before, as after a restore.
+/// Checks a newest backup that was taken without quorum. Returns another member's backup after
+/// `since` that shows it to be stale, and all backups except the stale node's later ones. The other
+/// member has a higher revision or, after a restore, a lower one than this node had before.
 pub(crate) fn without_behind<'c>(
     copies: &[&'c Copy],
     since: &str,
@@ -61,9 +63,9 @@ pub(crate) fn without_behind<'c>(
             .iter()
             .find(|own| is_own(own) && own.made < other.made);
         let mut earlier = others.clone().filter(|copy| node(copy) == node(other));
-        // Only the uid of Kubernetes tells that from a cluster that was built again.
+        // Only the Kubernetes cluster UID distinguishes this from a rebuilt cluster.
         let has_fallen = has_uid && earlier.any(|copy| copy.revision > other.revision);
-        // Without one of both, two runs can just have overtaken each other.
+        // Without either sign, two backup runs may just have overtaken each other.
         before.is_some_and(|before| {
             before.revision > other.revision && (has_fallen || before.revision == newest.revision)
         })
@@ -73,7 +75,8 @@ pub(crate) fn without_behind<'c>(
     Some((ahead, copies.iter().copied().filter(counts).collect()))
 }
 
-/// The copy of another node that has more than one that was made without a quorum, and is nearest to it in time. Those from before `since` are of a former cluster.
+/// Returns the closest backup in time from another node with a higher revision than `than`, which
+/// was taken without quorum. Backups before `since` belong to a previous cluster.
 #[must_use]
 pub fn with_more<'c>(than: &Copy, copies: &'c [Copy], since: &str) -> Option<&'c Copy> {
     let made = time_of_name(&than.made)?;
@@ -88,7 +91,8 @@ pub fn with_more<'c>(than: &Copy, copies: &'c [Copy], since: &str) -> Option<&'c
     Some(timed.min_by_key(|(apart, _)| *apart)?.1)
 }
 
-/// Puts the copies with the most data first, back to where the revision of a node has fallen. Before that was another life of the cluster.
+/// Sorts the current incarnation's backups by descending revision. The incarnation goes back to
+/// where a node's revision fell.
 pub fn most_data_first(copies: &mut [Copy]) {
     let mut later = BTreeMap::new();
     let of_life = copies.iter().take_while(|copy| {
@@ -100,21 +104,22 @@ pub fn most_data_first(copies: &mut [Copy]) {
     of_life.sort_by_key(|copy| std::cmp::Reverse(copy.revision));
 }
 
-/// A copy of another node that has much newer data.
+/// A backup from another node with much newer data.
 pub struct Newer<'c> {
     pub copy: &'c Copy,
-    /// The first copy with the data of the one that was chosen.
+    /// The first backup with the same data as the chosen one.
     pub unchanged_since: &'c Copy,
 }
 
-/// What another node has that is newer than the newest copy of one. After a restore, its cluster has another ID.
+/// Returns a backup from another node with much newer data than `chosen`. Its cluster ID may differ
+/// after a restore.
 #[must_use]
 pub fn newer_than<'c>(chosen: &Copy, copies: &[&'c Copy]) -> Option<Newer<'c>> {
     let cluster = chosen.key.holder.cluster;
     let is_own = |copy: &Copy, id| node(copy) == node(chosen) && copy.key.holder.cluster == id;
     let from = copies.iter().position(|copy| is_own(copy, cluster))?;
     let older = copies.get(from..)?;
-    // Who takes an older one has a reason.
+    // Do not warn if the user chose an older backup.
     let own = older.first().filter(|own| own.backup == chosen.backup)?;
     let (unchanged_since, _) = unchanged_since(own, older);
     let since = time_of_name(&unchanged_since.made)?;
@@ -126,7 +131,7 @@ pub fn newer_than<'c>(chosen: &Copy, copies: &[&'c Copy]) -> Option<Newer<'c>> {
         .collect();
     let has_more = match copy.key.holder.cluster == cluster {
         true => copy.revision > chosen.revision,
-        // Then this node has gone on with it, too.
+        // This node has joined the other cluster too.
         false
             if copies
                 .iter()
@@ -134,7 +139,7 @@ pub fn newer_than<'c>(chosen: &Copy, copies: &[&'c Copy]) -> Option<Newer<'c>> {
         {
             false
         }
-        // Two clusters that have a node of this name take turns.
+        // Two clusters that share this node name would alternate.
         false => earlier.contains(&cluster) && !earlier.contains(&copy.key.holder.cluster),
     };
     let is_later = time_of_name(&copy.made)?.duration_since(since) > BEHIND;
@@ -149,7 +154,7 @@ mod tests {
     use super::*;
     use crate::select::succession::tests::copies;
 
-    /// The node whose copy is the newest one that counts.
+    /// Returns the node of the newest backup that is not stale.
     fn newest(all: &[(&str, u64, u32, i64)]) -> String {
         let all = copies(all);
         let mut all: Vec<_> = all.iter().collect();
@@ -171,7 +176,7 @@ mod tests {
             ("c", 1, 2, 50),
         ];
         assert_eq!(newest(&restored), "a");
-        // Without a quorum, all stand still.
+        // Without quorum, all members stall.
         let all = [
             ("c", 1, 9, 50),
             ("b", 1, 8, 51),
@@ -198,10 +203,10 @@ mod tests {
             ("a", 1, 1, 199),
         ];
         assert_eq!(instead(&busy), Some(108));
-        // It has only just lost its quorum.
+        // The member has only just lost quorum.
         let last = [("c", 1, 9, 203), ("a", 1, 8, 200), ("c", 1, 2, 100)];
         assert_eq!(instead(&last), None);
-        // Two runs have overtaken each other, long before.
+        // Two runs overtook each other long before.
         let overtaken = [("c", 1, 9, 9000), ("a", 1, 3, 1000), ("c", 1, 2, 1005)];
         assert_eq!(instead(&overtaken), None);
     }
@@ -265,10 +270,10 @@ mod tests {
             ("a", 1, 1, 50),
         ];
         assert_eq!(newer(2, &twice), a);
-        // It has lost its disk, and runs alone.
+        // The node lost its disk and runs alone.
         let alone = [("c", 2, 9, 2), ("a", 1, 8, 90), ("c", 1, 2, 50)];
         assert_eq!(newer(2, &alone), a);
-        // The copy from before the cluster was built again was chosen on purpose.
+        // The backup from before the rebuild was chosen on purpose.
         let built_again = [
             ("a", 2, 9, 7),
             ("c", 2, 8, 7),

@@ -1,9 +1,10 @@
-//! Whether clusters were on the same nodes one after another. A restore gives a cluster another ID, and its nodes keep their names.
+//! Determines whether clusters succeeded each other on the same nodes. A restore changes the
+//! cluster ID, but not the node names.
 
 use crate::download::backup::Copy;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Whether all these copies, which come in the order of their times, are of one cluster, as it was restored and built again.
+/// Returns whether all backups belong to one cluster across its restores and rebuilds.
 #[must_use]
 pub fn is_one_line<'c>(oldest_first: impl Iterator<Item = &'c Copy>) -> bool {
     let mut of_node = BTreeMap::new();
@@ -13,12 +14,13 @@ pub fn is_one_line<'c>(oldest_first: impl Iterator<Item = &'c Copy>) -> bool {
         let cluster = copy.key.holder.cluster;
         let change = |before: Option<u64>| Some((before.filter(|id| *id != cluster)?, cluster));
         changes_of_nodes.extend(change(of_node.insert(&copy.key.holder.node, cluster)));
-        // An ID can come back, because etcd makes it from addresses. But a restore never makes the same one twice, so these two are side by side.
+        // An ID can recur, because etcd derives it from addresses. But a restore never yields the
+        // same ID twice, so a repeated transition means concurrent clusters.
         if change(of_any.replace(cluster)).is_some_and(|change| !changes.insert(change)) {
             return false;
         }
     }
-    // If no node has gone from one cluster to the next, they are different ones, or a node was left behind.
+    // A transition that no node made means unrelated clusters or a stale node.
     changes.is_subset(&changes_of_nodes)
 }
 
@@ -27,7 +29,7 @@ pub(crate) mod tests {
     use super::*;
     use crate::format::Key;
 
-    /// Of each: its node, its cluster, its hour and its revision.
+    /// Builds backups from node, cluster, hour and revision.
     pub(crate) fn copies(all: &[(&str, u64, u32, i64)]) -> Vec<Copy> {
         let copy = |(node, cluster, hour, revision): &(&str, u64, u32, i64)| {
             let backup = format!("2027-01-01_{hour:02}0000");
@@ -69,7 +71,7 @@ pub(crate) mod tests {
     fn clusters_that_are_side_by_side_are_not_taken_for_one() {
         assert!(!is_one("a1 b2"));
         assert!(!is_one("a1 a2 a1 a2"));
-        // One was left behind by a restore.
+        // A restore left one node behind.
         assert!(!is_one("a1 c1 a2 c1"));
         // A machine has moved from one cluster to the other.
         assert!(!is_one("a1 m1 b2 m2 a1"));

@@ -1,4 +1,4 @@
-//! Azure Blob Storage.
+//! Builds the clients for Azure Blob Storage.
 
 use super::http::retries;
 use super::object_store::Clients;
@@ -24,7 +24,7 @@ pub(super) fn clients(opening: Opening<'_>) -> Result<Clients, Unusable> {
         builder.with_config(key, value)
     });
     let usual = builder.clone().build()?;
-    // Both clients share what they have got from a service for credentials.
+    // Both clients share one credential cache.
     let damaging = builder
         .with_credentials(usual.credentials().clone())
         .with_http_connector(opening.connector.damaging());
@@ -36,7 +36,7 @@ pub(super) fn clients(opening: Opening<'_>) -> Result<Clients, Unusable> {
     })
 }
 
-/// A storage account, and who uses it.
+/// A storage account and its credentials.
 #[derive(Debug, PartialEq)]
 struct Account {
     name: String,
@@ -45,8 +45,8 @@ struct Account {
 }
 
 impl Account {
-    /// Takes the settings of Azure's own command, and those that it gives to pods and machines. Without a choice, the library would ask the
-    /// metadata service of the cloud.
+    /// Reads the variables of the Azure CLI, and those that Azure sets for pods and VMs. Requires
+    /// explicit credentials, because `object_store` would fall back to the metadata service.
     fn of(variables: &Variables) -> Result<Self, Unusable> {
         let any = |names: &[&str]| names.iter().find_map(|name| variables.get(name));
         if let Some(text) = variables.get("AZURE_STORAGE_CONNECTION_STRING") {
@@ -84,7 +84,7 @@ impl Account {
             (Config::ClientId, "AZURE_CLIENT_ID"),
         ] {
             if let Some(value) = variables.get(name) {
-                // What pods get for the first one ends with a slash.
+                // The authority host that pods receive ends with a slash.
                 identity.push((key, value.trim_end_matches('/').into()));
             }
         }
@@ -103,7 +103,7 @@ impl Account {
             found.map(|(_, value)| value.trim().to_string())
         };
         let incomplete = |missing: &str| {
-            // Its text has a secret.
+            // Do not show the string, which contains a secret.
             Unusable::Setting(format!(
                 "AZURE_STORAGE_CONNECTION_STRING is missing {missing}"
             ))

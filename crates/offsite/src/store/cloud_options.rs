@@ -1,9 +1,8 @@
-//! What the object stores of all clouds have in common until they are open.
+//! Defines the options and errors that the client builders of all providers share.
 
 use super::http::Connector;
 use super::settings::{StoreSettings, Variables};
 
-/// What the clients of a bucket are made from.
 pub(super) struct Opening<'o> {
     pub(super) bucket: &'o str,
     pub(super) variables: &'o Variables,
@@ -11,7 +10,6 @@ pub(super) struct Opening<'o> {
     pub(super) connector: Connector,
 }
 
-/// Why a bucket has no clients.
 pub(super) enum Unusable {
     NoCredentials,
     Setting(String),

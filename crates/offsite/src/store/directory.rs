@@ -1,4 +1,4 @@
-//! Copies in a directory, for example on NFS.
+//! Stores backups in a directory, for example on NFS.
 
 use super::interface::{MAX_LISTED, Put, Store, StoreError, StoredObject};
 use bytes::Bytes;
@@ -12,16 +12,16 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
-/// What a file is called until it is complete.
+/// The suffix of a file that is still being written.
 const PARTIAL: &str = ".partial";
-/// No write takes so long.
+/// A partial file of this age is abandoned.
 const UNFINISHED: Duration = Duration::from_secs(24 * 3600);
 
 pub(super) struct Directory {
     root: PathBuf,
-    /// A share is behind a network, too.
+    /// The rate limit also applies here, because a share uses the network.
     pace: Limited,
-    /// The filesystem that was there at first.
+    /// The filesystem seen on first access.
     device: OnceLock<u64>,
 }
 
@@ -35,7 +35,7 @@ impl Directory {
         }
     }
 
-    /// A disk or a share that is not mounted must not look like one without copies, and must not be filled.
+    /// Fails if the disk or share is not mounted. It must not look empty or be written to.
     fn check_root(&self, what: &'static str) -> Result<(), StoreError> {
         match std::fs::read_dir(&self.root) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -61,7 +61,7 @@ impl Directory {
         Ok(())
     }
 
-    /// All files below a directory, with their names. It need not exist.
+    /// Returns all files below a directory, which need not exist.
     fn files(&self, dir: &str) -> Result<Vec<(String, Metadata)>, StoreError> {
         self.check_root("list")?;
         let mut found = Vec::new();
@@ -132,7 +132,7 @@ impl Directory {
     }
 }
 
-/// A file that was removed meanwhile is not there. After any other error, it may be.
+/// Maps `NotFound` to `None`. After any other error, the file may still exist.
 fn if_there<T>(found: io::Result<T>) -> io::Result<Option<T>> {
     match found {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -140,7 +140,7 @@ fn if_there<T>(found: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-/// The files that are complete.
+/// Converts files to objects, skipping partial files.
 fn objects(files: Vec<(String, Metadata)>) -> impl Iterator<Item = StoredObject> {
     let complete = files
         .into_iter()
@@ -165,7 +165,7 @@ impl Store for Directory {
         Ok(objects(self.files(dir)?).collect())
     }
 
-    /// Does not look into the directories that it leaves out.
+    /// Does not descend into the skipped directories.
     fn list_from(&self, dir: &str, first: &str) -> Result<Vec<StoredObject>, StoreError> {
         self.check_root("list")?;
         let first = format!("{dir}/{first}");
@@ -217,7 +217,7 @@ impl Store for Directory {
         if let Some(parent) = place.parent() {
             durable_file::create_dir_all(parent).map_err(&failed)?;
         }
-        // Names are random, or made under a lock: nobody else writes this one.
+        // Names are random or chosen under a lock, so there is no concurrent writer.
         let partial = self.root.join(format!("{name}{PARTIAL}"));
         if partial.symlink_metadata().is_ok() {
             durable_file::remove_file(&partial).map_err(&failed)?;
@@ -225,7 +225,7 @@ impl Store for Directory {
         let written = durable_file::write(&partial, &bytes)
             .and_then(|()| durable_file::move_to(&partial, &place));
         if let Err(error) = written {
-            // On a full disk, this space is needed.
+            // Free the space, in case the disk is full.
             let _ = durable_file::remove_file(&partial);
             return Err(failed(error));
         }
@@ -277,7 +277,7 @@ impl Store for Directory {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             removed => removed.map_err(self.failed("delete", name))?,
         }
-        // Directories whose files have all expired.
+        // Remove parent directories that became empty.
         let mut dir = place.parent();
         while let Some(empty) = dir.filter(|dir| *dir != self.root && dir.starts_with(&self.root)) {
             if std::fs::remove_dir(empty).is_err() {

@@ -1,9 +1,10 @@
-//! What the value of a setting can look like. The library for object stores panics over some others, such as an address without `http://`.
+//! Validates settings. `object_store` panics on some invalid values, such as a URL without a
+//! scheme.
 
 use super::url::Protocol;
 use http::Uri;
 
-/// What the settings of a protocol begin with.
+/// Returns whether a setting applies to a protocol.
 fn is_for(protocol: Protocol, name: &str) -> bool {
     let prefixes: &[&str] = match protocol {
         Protocol::S3 => &["AWS_"],
@@ -16,13 +17,13 @@ fn is_for(protocol: Protocol, name: &str) -> bool {
 #[derive(Clone, Copy, PartialEq)]
 enum Form {
     Url,
-    /// It becomes a part of the name of a host.
+    /// Part of a host name.
     Word,
-    /// It goes into a header.
+    /// Part of an HTTP header.
     Line,
-    /// The library would go on without a proxy that it cannot read.
+    /// A proxy URL. The HTTP client would silently ignore an invalid one.
     Proxy,
-    /// A path, or a whole file.
+    /// A path, or the content of a file.
     Any,
 }
 
@@ -55,7 +56,6 @@ fn form(name: &str) -> Form {
     }
 }
 
-/// Whether it is the address of a server.
 fn is_url(text: &str) -> bool {
     let Ok(uri) = text.parse::<Uri>() else {
         return false;
@@ -81,15 +81,12 @@ fn is_in_word(char: char) -> bool {
     char.is_ascii_alphanumeric() || ".-_:[]".contains(char)
 }
 
-/// Checks the address of a store. `name` is the setting that has it.
-///
-/// # Errors
-/// It is none. The error says what to write.
+/// Validates the endpoint URL in the setting `name`. The error suggests a correction.
 pub(super) fn check_url(name: &str, value: &str) -> Result<(), String> {
     if is_url(value) {
         return Ok(());
     }
-    // What is before an @ can be a password.
+    // The text before an @ can be a password.
     let shown: String = match value.contains('@') {
         true => "not a valid URL".into(),
         false => format!("{value:.100?}, which is not a valid URL"),
@@ -102,10 +99,7 @@ pub(super) fn check_url(name: &str, value: &str) -> Result<(), String> {
     Err(format!("{name} is {shown}; use {example}"))
 }
 
-/// Checks a setting, if the protocol has it.
-///
-/// # Errors
-/// Its value cannot be right. The error names it, and shows no secret.
+/// Validates a setting if it applies to the protocol. The error never shows a secret.
 pub(super) fn check(protocol: Protocol, name: &str, value: &str) -> Result<(), String> {
     if value.is_empty() || !is_for(protocol, name) {
         return Ok(());
@@ -120,7 +114,7 @@ pub(super) fn check(protocol: Protocol, name: &str, value: &str) -> Result<(), S
             "{name} contains a line break or another invalid character; paste it again as a \
              single line"
         )),
-        // As curl takes it: http:// can be missing. A password in it is not shown.
+        // As in curl, the scheme is optional. The value is not shown; it may contain a password.
         Form::Proxy if !is_host_of_url(value.split("://").last().unwrap_or_default()) => {
             Err(format!(
                 "{name} is not a valid proxy address: expected a URL such as \

@@ -1,4 +1,4 @@
-//! Google Cloud Storage.
+//! Builds the clients for Google Cloud Storage.
 
 use super::http::retries;
 use super::object_store::Clients;
@@ -20,7 +20,7 @@ use tokio::sync::Mutex;
 
 const MAX_KEY_BYTES: u64 = 64 << 10;
 const MAX_TOKEN_BYTES: usize = 64 << 10;
-/// A token is replaced before it expires.
+/// A token is refreshed this long before it expires.
 const SPARE: Duration = Duration::from_secs(300);
 
 pub(super) fn clients(opening: Opening<'_>) -> Result<Clients, Unusable> {
@@ -32,7 +32,8 @@ pub(super) fn clients(opening: Opening<'_>) -> Result<Clients, Unusable> {
         Some(address) => builder.with_base_url(address.trim_end_matches('/')),
         None => builder,
     };
-    // Without a choice, the library would look into the home directory, and ask the metadata service of the cloud.
+    // Require explicit credentials, because `object_store` would fall back to the home directory
+    // and the metadata service.
     let builder = if let Some(key) = service_account(opening.variables)? {
         builder.with_service_account_key(key)
     } else if let Some(host) = opening.variables.get("GCE_METADATA_HOST") {
@@ -59,7 +60,7 @@ pub(super) fn clients(opening: Opening<'_>) -> Result<Clients, Unusable> {
     })
 }
 
-/// The key file of a service account: its path, or in a Secret its content.
+/// Returns the service account key. The variable holds its path or, in a Secret, its content.
 fn service_account(variables: &Variables) -> Result<Option<String>, Unusable> {
     let Some(value) = variables.get("GOOGLE_APPLICATION_CREDENTIALS") else {
         return Ok(None);
@@ -77,15 +78,15 @@ fn service_account(variables: &Variables) -> Result<Option<String>, Unusable> {
     struct KeyFile {
         r#type: String,
     }
-    // An error of the library would show a part of the text.
+    // Validate here, because an `object_store` error would quote part of the key.
     match serde_json::from_str::<KeyFile>(&text) {
         Ok(file) if file.r#type == "service_account" => Ok(Some(text)),
         _ => Err(wrong("expected a service account key file".into())),
     }
 }
 
-/// The service account that a machine of the cloud has, or a pod by GKE's Workload Identity. The library would also ask an address that nobody has
-/// chosen.
+/// Provides the credentials of a VM's service account or of GKE Workload Identity. The provider in
+/// `object_store` would also query an address that the user did not configure.
 #[derive(Debug)]
 struct OfMachine {
     url: String,

@@ -1,4 +1,4 @@
-//! The HTTP client of `object_store`: the one that the program has anyway.
+//! Implements the HTTP client for `object_store` with hyper, which etcd-lifeboat already uses.
 
 use super::interface::Expiration;
 use super::proxy::{Proxies, Way};
@@ -33,35 +33,36 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::time::{Instant, Sleep, sleep_until};
 
-/// How long a request is repeated, if the store is busy or does not answer.
+/// How long a request is retried if the store is busy or does not respond.
 pub(super) const AGAIN_WITHIN: Duration = Duration::from_secs(60);
 const CONNECT_WITHIN: Duration = Duration::from_secs(10);
-/// The slowest line on which an object arrives in time: 32 KiB a second.
+/// The slowest link on which an upload finishes before its timeout.
 const SLOWEST_BYTES_PER_S: u64 = 32 << 10;
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 const PEM: &str = "-----BEGIN CERTIFICATE-----";
 const MAX_BUNDLE_BYTES: u64 = 4 << 20;
-/// No name of a version or of a program is longer: <https://docs.aws.amazon.com/AmazonS3/latest/userguide/versioning-workflows.html>
+/// The limit for version IDs, also applied to the `Server` header:
+/// <https://docs.aws.amazon.com/AmazonS3/latest/userguide/versioning-workflows.html>
 const MAX_HEADER_BYTES: usize = 1024;
 const CATCHES_UP: Duration = Duration::from_millis(50);
 
-/// What the last answer of the store said beside its content.
+/// The metadata of the store's last response.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Said {
-    /// The time of the store, and when that was.
+    /// The store's time, and the local time at which it was received.
     pub(super) clock: Option<(Timestamp, Timestamp)>,
     pub(super) is_locked: bool,
-    /// The version of the object, if the store keeps older ones.
+    /// The object's version ID, if the bucket is versioned.
     pub(super) version: Option<String>,
-    /// When a rule of the bucket removes the object.
+    /// When a lifecycle rule deletes the object.
     pub(super) expiration: Option<Expiration>,
-    /// The program of the store.
+    /// The `Server` header.
     pub(super) software: Option<String>,
-    /// Where the bucket is, if it was asked for in another region.
+    /// The bucket's region, if the request went to another one.
     pub(super) other_region: Option<String>,
-    /// The names in a list that are in an archive.
+    /// The listed objects that are in archive storage.
     pub(super) archived: BTreeSet<String>,
-    /// Whether it does not know how to refuse to overwrite an object.
+    /// Whether the store rejected a conditional write as not implemented.
     pub(super) overwrites: bool,
 }
 
@@ -74,7 +75,7 @@ impl LastAnswer {
         said.clone()
     }
 
-    /// `signature` is that of the request, which has a region in it.
+    /// Records a response. `signature` is the request's signature, which contains its region.
     fn note(&self, response: &HttpResponse, signature: &str) {
         let date = response.headers().get(http::header::DATE);
         let date = date.and_then(|date| date.to_str().ok());
@@ -88,17 +89,18 @@ impl LastAnswer {
         let header = |name: &str| response.headers().get(name)?.to_str().ok();
         let short = |text: &&str| text.len() <= MAX_HEADER_BYTES;
         said.is_locked = header("x-amz-object-lock-mode").is_some();
-        // Without versions, or from a time without them, it is `null`:
+        // The ID is `null` for objects written without versioning:
         // https://docs.aws.amazon.com/AmazonS3/latest/userguide/AddingObjectstoVersionSuspendedBuckets.html
         let version = header("x-amz-version-id").filter(|version| *version != "null");
         said.version = version.filter(short).map(String::from);
         said.software = header("server").filter(short).map(String::from);
-        // For an object with a version, Ceph names the rule for older versions (`rgw_lc.cc`, `s3_expiration_header`), and not each release names itself.
+        // For a versioned object, Ceph reports the rule for noncurrent versions (`rgw_lc.cc`,
+        // `s3_expiration_header`), and not every Ceph release identifies itself.
         let software = said.software.as_deref().unwrap_or_default();
         let is_exact = version.is_none() || software == "AmazonS3" || software.starts_with("MinIO");
         let rule = header("x-amz-expiration").filter(|_| is_exact);
         said.expiration = rule.and_then(expiration);
-        // Amazon answers a request for another region with a redirect, or refuses its signature.
+        // For the wrong region, Amazon S3 redirects the request or rejects its signature.
         let region = response.headers().get("x-amz-bucket-region");
         let region = region.and_then(|region| region.to_str().ok());
         let is_other = |region: &&str| {
@@ -112,7 +114,7 @@ impl LastAnswer {
         said.other_region = region.map(String::from);
     }
 
-    /// Whether an object of the last list is in an archive.
+    /// Returns whether an object of the last listing is in archive storage.
     pub(super) fn is_archived(&self, name: &str) -> bool {
         let said = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         said.archived.contains(name)
@@ -147,7 +149,6 @@ fn expiration(header: &str) -> Option<Expiration> {
     })
 }
 
-/// How long the library repeats a request.
 pub(super) fn retries() -> RetryConfig {
     RetryConfig {
         retry_timeout: AGAIN_WITHIN,
@@ -165,7 +166,6 @@ pub(super) struct Connector {
 }
 
 impl Connector {
-    /// The error says which setting is wrong.
     pub(super) fn new(
         variables: &Variables,
         settings: &StoreSettings,
@@ -180,7 +180,7 @@ impl Connector {
         })
     }
 
-    /// Changes what it sends, to see whether the store notices it.
+    /// Returns a connector that corrupts request bodies, to test the store's checksums.
     pub(super) fn damaging(&self) -> Self {
         Connector {
             is_damaging: true,
@@ -203,7 +203,7 @@ impl HttpConnector for Connector {
                 proxies: self.proxies.clone(),
             });
         Ok(HttpClient::new(Service {
-            // Between two requests, minutes can pass, and the store ends an idle connection.
+            // Do not pool: minutes can pass between requests, and stores close idle connections.
             client: Client::builder(TokioExecutor::new())
                 .pool_max_idle_per_host(0)
                 .build(https),
@@ -225,7 +225,7 @@ impl HttpService for Service {
         let within = ANSWER_WITHIN + Duration::from_secs(bytes / SLOWEST_BYTES_PER_S);
         let mut request = request.map(|body| Paced::new(body, &self.settings));
         let proxies = &self.settings.proxies;
-        // With this kind, it is not tried again.
+        // `object_store` does not retry errors of this kind.
         let unusable = |error| HttpError::new(HttpErrorKind::Unknown, error);
         proxies.of(request.uri()).map_err(unusable)?;
         if let Some(value) = proxies.authorization(request.uri()) {
@@ -239,7 +239,8 @@ impl HttpService for Service {
         let must_create = request.headers().contains_key(http::header::IF_NONE_MATCH);
         let answer = tokio::time::timeout(within, self.client.request(request));
         let answer = answer.await.map_err(|_| late(within))?;
-        // After a lost answer, the object may exist. With this kind, a write is not simply repeated.
+        // After a lost response, the object may exist. `Interrupted` keeps `object_store` from
+        // blindly retrying a write.
         let answer = answer.map_err(|error| {
             let kind = match error.is_connect() {
                 true => HttpErrorKind::Connect,
@@ -257,7 +258,7 @@ impl HttpService for Service {
         let (mut head, body) = answer.into_parts();
         if must_create && head.status == StatusCode::NOT_IMPLEMENTED {
             self.settings.answer.note_overwrites();
-            // The library would ask again for a minute.
+            // `object_store` would retry a 501 for a minute.
             head.status = StatusCode::BAD_REQUEST;
         }
         if !is_list || !head.status.is_success() {
@@ -269,7 +270,7 @@ impl HttpService for Service {
     }
 }
 
-/// Whether a request asks for a list: of S3 and Google, or of Azure.
+/// Returns whether this is a list request to S3, Google or Azure.
 fn is_list<B>(request: &http::Request<B>) -> bool {
     let query = request.uri().query().unwrap_or_default();
     let mut parts = query.split('&');
@@ -282,7 +283,7 @@ fn late(within: Duration) -> HttpError {
     HttpError::new(HttpErrorKind::Timeout, std::io::Error::other(problem))
 }
 
-/// What comes back. If nothing comes for a while, the library asks for the rest again.
+/// A response body with an idle timeout, after which `object_store` requests the rest again.
 struct Watched<B> {
     body: B,
     late: Pin<Box<Sleep>>,
@@ -314,7 +315,7 @@ impl<B: Body<Data = Bytes, Error = HttpError> + Unpin> Body for Watched<B> {
     }
 }
 
-/// What is sent, at most so fast. In small parts, so that others can use the line meanwhile.
+/// A rate-limited request body. It is sent in small parts, so that other traffic can interleave.
 struct Paced {
     body: HttpRequestBody,
     part: Bytes,
@@ -330,7 +331,7 @@ impl Paced {
         Paced {
             body,
             part: Bytes::new(),
-            // With less, an object would not arrive in time.
+            // At a lower rate, the upload would time out.
             max_bytes_per_s: settings
                 .max_bytes_per_s
                 .map(|limit| limit.max(2 * SLOWEST_BYTES_PER_S)),
@@ -368,7 +369,7 @@ impl Body for Paced {
         let length = self.part.len().min(Self::PART_BYTES);
         let part = self.part.split_to(length);
         let takes = Duration::from_secs_f64(length as f64 / limit as f64);
-        // What was slow for a moment can catch up a little.
+        // Allow a short burst to catch up after a delay.
         let now = Instant::now();
         let next = self.next.as_ref().map_or(now, |next| next.deadline());
         let next = next.max(now.checked_sub(CATCHES_UP).unwrap_or(now));
@@ -393,13 +394,12 @@ fn damaged(bytes: Bytes) -> Bytes {
     bytes.into()
 }
 
-/// Trusts the authorities of this machine, and those of the usual browsers: an image from scratch has none.
-///
-/// `more` is a bundle of certificates such as that of a company, or the path of one.
+/// Builds a TLS configuration that trusts the system's CAs and the bundled web roots, because a
+/// scratch image has none. `more` is an additional PEM bundle, or its path.
 fn tls(more: Option<&str>) -> Result<rustls::ClientConfig, String> {
     let mut roots = rustls::RootCertStore::empty();
     roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
-    // SSL_CERT_FILE and SSL_CERT_DIR name more.
+    // This honors SSL_CERT_FILE and SSL_CERT_DIR.
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     let mut given = Vec::new();
     if let Some(more) = more {
@@ -415,7 +415,7 @@ fn tls(more: Option<&str>) -> Result<rustls::ClientConfig, String> {
             return Err("no valid certificate found in AWS_CA_BUNDLE".into());
         }
     }
-    // That of a store of one's own has often signed itself.
+    // Self-hosted stores often use self-signed certificates.
     let trust = Trust::beside(roots, given)?;
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = rustls::ClientConfig::builder_with_provider(provider)

@@ -1,4 +1,4 @@
-//! What every store does.
+//! Defines the interface that all storage backends implement.
 
 use super::settings::Lock;
 use bytes::Bytes;
@@ -6,18 +6,17 @@ use jiff::Timestamp;
 use std::path::Path;
 use text::shell::ShellCommand;
 
-/// An object, as a list shows it.
+/// An entry of a listing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredObject {
     pub name: String,
     pub bytes: u64,
-    /// When it was written, by the clock of the store.
+    /// The write time, on the store's clock.
     pub written_at: Option<Timestamp>,
-    /// Whether it cannot be read before somebody has restored it.
+    /// Whether the object must be restored from archive storage before it can be read.
     pub is_archived: bool,
 }
 
-/// Whether an object was written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Put {
     Created,
@@ -25,23 +24,21 @@ pub enum Put {
     Exists,
 }
 
-/// An object that was written with a lock.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Locked {
-    /// Whether the store shows the lock.
+    /// Whether the store reports the lock.
     pub is_shown: bool,
     pub version: Option<String>,
 }
 
-/// When a rule of the bucket removes an object.
+/// When a lifecycle rule deletes an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Expiration {
     pub at: Timestamp,
-    /// Whether it is one of the rules that this program prints.
+    /// Whether etcd-lifeboat generated the rule.
     pub is_printed: bool,
 }
 
-/// Why a store did not do what was asked.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StoreError {
@@ -94,25 +91,19 @@ pub enum StoreError {
     },
 }
 
-/// No cluster has so many objects, if somebody prunes them.
+/// Far more objects than a regularly pruned cluster has.
 pub(crate) const MAX_LISTED: usize = 2_000_000;
 
-/// Where copies go. Names are relative to it.
+/// A destination for off-site backups. Object names are relative to it.
 pub trait Store: Sync {
-    /// What people call it, without secrets.
+    /// Returns a display name that contains no secrets.
     fn name(&self) -> String;
 
-    /// All objects below a directory. It need not exist.
-    ///
-    /// # Errors
-    /// The store did not answer, or refused.
+    /// Lists all objects below a directory, which need not exist.
     fn list(&self, dir: &str) -> Result<Vec<StoredObject>, StoreError>;
 
-    /// The same without what comes before a name in this directory. Names of copies begin with the time until when they stay, so this leaves out what
-    /// nobody has removed in years.
-    ///
-    /// # Errors
-    /// The store did not answer, or refused.
+    /// Like `list`, but skips names before `first`. Names begin with their expiry time, so this
+    /// skips years of unpruned objects.
     fn list_from(&self, dir: &str, first: &str) -> Result<Vec<StoredObject>, StoreError> {
         let first = format!("{dir}/{first}");
         let mut found = self.list(dir)?;
@@ -120,77 +111,56 @@ pub trait Store: Sync {
         Ok(found)
     }
 
-    /// The names of the directories in a directory. It need not exist.
-    ///
-    /// # Errors
-    /// The store did not answer, or refused.
+    /// Lists the subdirectories of a directory, which need not exist.
     fn dirs(&self, dir: &str) -> Result<Vec<String>, StoreError>;
 
-    /// Writes an object that does not exist yet. It is durable, and nobody ever sees a part of it.
-    ///
-    /// # Errors
-    /// The store did not answer, or refused. The object may exist then.
+    /// Creates an object atomically and durably, unless it exists. After an error, the object may
+    /// exist anyway.
     fn put(&self, name: &str, bytes: Bytes) -> Result<Put, StoreError>;
 
-    /// Reads an object of at most `max_bytes`.
-    ///
-    /// # Errors
-    /// The object is missing or too large, or the store did not answer, or refused.
+    /// Reads an object. Fails if it is larger than `max_bytes`.
     fn get(&self, name: &str, max_bytes: u64) -> Result<Bytes, StoreError>;
 
-    /// The size of an object. `None` if it does not exist.
-    ///
-    /// # Errors
-    /// The store did not answer, or refused.
+    /// Returns the size of an object, or `None` if it does not exist.
     fn size(&self, name: &str) -> Result<Option<u64>, StoreError>;
 
-    /// Reads a part of an object.
-    ///
-    /// # Errors
-    /// The object is missing or shorter, or the store did not answer, or refused.
+    /// Reads a byte range of an object.
     fn get_part(&self, name: &str, start: u64, bytes: u64) -> Result<Bytes, StoreError>;
 
-    /// Removes an object. It need not exist.
-    ///
-    /// # Errors
-    /// The store did not answer, or refused.
+    /// Deletes an object, which need not exist.
     fn remove(&self, name: &str) -> Result<(), StoreError>;
 
-    /// How it protects new objects.
+    /// Returns the lock mode for new objects.
     fn lock(&self) -> Lock {
         Lock::None
     }
 
-    /// Whether it refuses to overwrite an object. Some stores do not know how: then a write looks first, and two at the same time are not noticed.
+    /// Returns whether the store supports conditional writes. If not, `put` checks for the object
+    /// first, and concurrent writes go undetected.
     fn refuses_to_overwrite(&self) -> bool {
         true
     }
 
-    /// The directory, if it is one.
+    /// Returns the root path if the store is a directory.
     fn directory(&self) -> Option<&Path> {
         None
     }
 
-    /// Removes what writes that were killed have left below a directory, if that is in nobody's way any more.
-    ///
-    /// # Errors
-    /// The store did not answer, or refused.
+    /// Deletes abandoned partial writes below a directory.
     fn remove_unfinished(&self, _dir: &str) -> Result<(), StoreError> {
         Ok(())
     }
 
-    /// The time of the store, as its last answer said it, and when that was.
+    /// Returns the store's time from its last response, and the local time of that response.
     fn clock(&self) -> Option<(Timestamp, Timestamp)> {
         None
     }
 
-    /// Writes an object, also where one exists. Copies never need it: it shows what stolen credentials can do.
-    ///
-    /// # Errors
-    /// The store did not answer, or refused.
+    /// Writes an object unconditionally. Only used to test what stolen credentials can do.
     fn overwrite(&self, name: &str, bytes: Bytes) -> Result<(), StoreError>;
 
-    /// Removes one version of an object for ever. `overrules` its lock, if the credentials can. `None` if there is no way to name a version.
+    /// Permanently deletes one version of an object, optionally bypassing its lock. Returns `None`
+    /// if the backend cannot address versions.
     fn remove_version(
         &self,
         _name: &str,
@@ -200,27 +170,28 @@ pub trait Store: Sync {
         None
     }
 
-    /// The version that the last answer was about, if the store keeps older ones.
+    /// Returns the version ID from the last response, if the store is versioned.
     fn last_version(&self) -> Option<String> {
         None
     }
 
-    /// When a rule of the store removes the object that the last answer was about, if it says so.
+    /// Returns the lifecycle expiration from the last response, if any.
     fn last_expiration(&self) -> Option<Expiration> {
         None
     }
 
-    /// What the store calls its own program.
+    /// Returns the name of the server software.
     fn software(&self) -> Option<String> {
         None
     }
 
-    /// Writes an object, some bytes of which change on the way. `None` if there is no way.
+    /// Writes an object, corrupting it in transit. Returns `None` if the backend cannot do that.
     fn put_damaged(&self, _name: &str, _bytes: Bytes) -> Option<Result<Put, StoreError>> {
         None
     }
 
-    /// Writes an object that cannot be removed before a time. `None` if the store has no locks.
+    /// Writes an object that is locked until a given time. Returns `None` if the backend has no
+    /// locks.
     fn put_locked(
         &self,
         _name: &str,

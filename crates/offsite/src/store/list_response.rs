@@ -1,17 +1,18 @@
-//! What an object store answers to a request for a list, before the library reads it. The library refuses a whole list if it cannot read one name
-//! of it, and everybody who can write to a bucket can add such a name. It also does not say which objects are in an archive.
+//! Preprocesses list responses for `object_store`. It rejects a whole listing for one invalid name,
+//! which any writer can create, and it does not report which objects are archived.
 
 use ::object_store::path::Path;
 use std::collections::BTreeSet;
 
-/// What can be in a list: an object or a directory, and what has its name. The first two are of S3 and Google, the others of Azure.
+/// The XML elements for objects and directories, each with the child that holds its name. The first
+/// two are for S3 and Google, the others for Azure.
 const ENTRIES: [(&str, &str); 4] = [
     ("Contents", "Key"),
     ("CommonPrefixes", "Prefix"),
     ("Blob", "Name"),
     ("BlobPrefix", "Name"),
 ];
-/// How stores say that an object cannot be read before somebody has restored it.
+/// The elements and values that indicate archive storage:
 /// <https://docs.aws.amazon.com/AmazonS3/latest/userguide/storage-class-intro.html>,
 /// <https://learn.microsoft.com/azure/storage/blobs/access-tiers-overview>
 const ARCHIVED: [(&str, &str); 3] = [
@@ -20,14 +21,13 @@ const ARCHIVED: [(&str, &str); 3] = [
     ("AccessTier", "Archive"),
 ];
 
-/// A list that the library can read.
 pub(super) struct Readable {
     pub(super) text: String,
-    /// The names of the objects that are in an archive.
+    /// The names of the objects in archive storage.
     pub(super) archived: BTreeSet<String>,
 }
 
-/// Leaves out the entries that the library would refuse.
+/// Removes the entries that `object_store` would reject.
 pub(super) fn readable(list: &str) -> Readable {
     let mut readable = Readable {
         text: String::with_capacity(list.len()),
@@ -59,7 +59,7 @@ pub(super) fn readable(list: &str) -> Readable {
     readable
 }
 
-/// The length of the entry that begins here, and what has its name.
+/// Returns the length of the entry at the start of `text`, and the element that holds its name.
 fn entry_at(text: &str) -> Option<(usize, &'static str)> {
     let (tag, _) = text.strip_prefix('<')?.split_once('>')?;
     let (_, name) = ENTRIES.iter().find(|(entry, _)| *entry == tag)?;
@@ -72,7 +72,6 @@ fn content<'t>(text: &'t str, element: &str) -> Option<&'t str> {
     Some(rest.split_once(&format!("</{element}>"))?.0)
 }
 
-/// A name without the escapes of XML.
 fn plain(text: &str) -> Option<String> {
     let mut plain = String::new();
     let mut parts = text.split('&');

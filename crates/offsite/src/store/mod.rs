@@ -1,4 +1,6 @@
-//! Where copies go: an object store, or a directory. An object is written once, and never changed.
+//! Provides the storage backends: S3, Azure Blob Storage, Google Cloud Storage and directories.
+//!
+//! [`StoreUrl::open`] returns a [`Store`]. Backup objects are written once and never modified.
 
 mod azure;
 mod cloud_options;

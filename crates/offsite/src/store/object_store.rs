@@ -1,4 +1,4 @@
-//! Copies in an object store.
+//! Stores backups in a bucket, using the `object_store` crate.
 
 use super::http::{AGAIN_WITHIN, LastAnswer};
 use super::interface::{Expiration, Locked, MAX_LISTED, Put, Store, StoreError, StoredObject};
@@ -18,45 +18,46 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 
-/// How long one operation may take, with all its requests.
+/// The timeout of one operation, including all its requests.
 const ALL_WITHIN: Duration = Duration::from_secs(15 * 60);
-/// How long a write waits after each lost answer.
+/// The delays between retries after a lost response.
 const PAUSES: [Duration; 4] = [
     Duration::from_millis(100),
     Duration::from_secs(1),
     Duration::from_secs(5),
     Duration::from_secs(10),
 ];
-/// How stores say that they are full: Ceph and others, and MinIO.
+/// The error codes for a full store: the first from Ceph and others, the rest from MinIO.
 const FULL: [&str; 3] = [
     "QuotaExceeded",
     "XMinioStorageFull",
     "XMinioAdminBucketQuotaExceeded",
 ];
-/// How Amazon and Azure say that an object is in an archive.
+/// The error codes of Amazon S3 and Azure for an archived object.
 const ARCHIVED: [&str; 3] = ["InvalidObjectState", "BlobArchived", "BlobBeingRehydrated"];
 const MAX_PROBLEM_CHARS: usize = 300;
 
 pub(super) struct Objects {
     name: String,
     prefix: String,
-    /// Whether names are as other tools write them. The library encodes some characters of ours, and stored copies have that form.
+    /// Whether names are used verbatim, as other tools write them. Otherwise `object_store`
+    /// percent-encodes some characters, and existing backups depend on that.
     is_foreign: bool,
     clients: Clients,
     lock: Lock,
     answer: LastAnswer,
-    /// Whether the store cannot refuse to overwrite an object.
+    /// Whether the store lacks conditional writes.
     overwrites: AtomicBool,
     runtime: Runtime,
 }
 
 pub(super) struct Clients {
     pub(super) usual: Arc<dyn ObjectStore>,
-    /// What it writes changes on the way.
+    /// Corrupts what it writes in transit.
     pub(super) damaging: Arc<dyn ObjectStore>,
-    /// Nobody can remove what it writes before a time.
+    /// Builds a client that locks what it writes until a given time.
     pub(super) locking: Option<Locking>,
-    /// Removes one version of an object, and overrules its lock if that is wanted.
+    /// Deletes one version of an object, optionally bypassing its lock.
     pub(super) removing: Option<Removing>,
 }
 
@@ -89,7 +90,6 @@ impl Objects {
         })
     }
 
-    /// For single objects of other tools.
     pub(super) fn foreign(self, is_foreign: bool) -> Self {
         Objects { is_foreign, ..self }
     }
@@ -103,7 +103,8 @@ impl Objects {
         exact.flatten().unwrap_or_else(|| Path::from(whole))
     }
 
-    /// Does something, and does it again if the answer was lost. `work` gets whether that was so: it may have been done then.
+    /// Runs an operation, retrying after a lost response. `work` is told whether a response was
+    /// lost, in which case an earlier attempt may have succeeded.
     fn wait<T, F: Future<Output = Result<T, Error>>>(
         &self,
         what: &'static str,
@@ -115,7 +116,8 @@ impl Objects {
             let mut pauses = PAUSES.iter().filter(|_| start.elapsed() < AGAIN_WITHIN);
             let mut was_lost = false;
             loop {
-                // The library repeats some requests itself, but no write, and no list whose end is missing.
+                // `object_store` retries some requests itself, but not writes or truncated
+                // listings.
                 let error = match work(was_lost).await {
                     Err(error) if is_lost(&error) || what == "write" && is_busy(&error) => error,
                     done => return done,
@@ -133,7 +135,7 @@ impl Objects {
             name: name.into(),
             problem,
         };
-        // The library panics over some answers and credentials, which no check of the settings can know.
+        // `object_store` panics on some responses and credentials that validation cannot foresee.
         let limited = async { tokio::time::timeout(ALL_WITHIN, all).await };
         match self
             .runtime
@@ -166,7 +168,8 @@ impl Objects {
                     match client.put_opts(path, bytes.clone().into(), options).await {
                         Ok(_) => Ok(Put::Created),
                         Err(error) if is_busy(&error) => Err(error),
-                        // Names are random, or of one writer: it is what was written before.
+                        // Names are random or have a single writer, so this is the earlier
+                        // attempt's object.
                         Err(Error::AlreadyExists { .. }) if was_lost => Ok(Put::Created),
                         Err(Error::AlreadyExists { .. }) => Ok(Put::Exists),
                         Err(error) => Err(error),
@@ -181,7 +184,7 @@ impl Objects {
             }
             self.overwrites.store(true, Ordering::Relaxed);
         }
-        // A node can list, but perhaps not read.
+        // A node can list, but may lack read permission.
         let (dir, _) = name.rsplit_once('/').unwrap_or_default();
         let mut there = self.list_from(dir, "")?.into_iter();
         match there.any(|object| object.name == name) {
@@ -190,7 +193,7 @@ impl Objects {
         }
     }
 
-    /// All objects below a directory, without what comes before `first`.
+    /// Lists the objects below a directory, skipping names before `first`.
     fn listed(&self, dir: &str, first: Option<&str>) -> Result<Vec<StoredObject>, StoreError> {
         let skipped = self.prefix_length();
         let path = &self.path(dir);
@@ -231,7 +234,7 @@ impl Objects {
         Ok(found)
     }
 
-    /// The library encodes some characters of a prefix.
+    /// Returns the length of the percent-encoded prefix, including its slash.
     fn prefix_length(&self) -> usize {
         match Path::from(self.prefix.as_str()).as_ref().len() {
             0 => 0,
@@ -258,7 +261,7 @@ impl Objects {
         let is_late = problem.starts_with("RequestTimeTooSkewed");
         let problem = match is_late {
             true => format!("{problem} Correct this machine's clock"),
-            // rustls says so of an answer that is no message of TLS.
+            // rustls reports this for a response that is not TLS.
             false if problem.contains("InvalidContentType") => {
                 "the server does not use TLS on this port; use an http:// URL".into()
             }
@@ -269,7 +272,7 @@ impl Objects {
         };
         let mut refusals = ["403", "401"].iter();
         let is_forbidden = refusals.any(|status| has_status(&cause, status))
-            // Azure says it so if a policy protects an object.
+            // Azure returns 409 if a policy protects the object.
             || what == "delete" && has_status(&cause, "409");
         if is_forbidden && !is_late {
             return StoreError::Refused {
@@ -280,7 +283,7 @@ impl Objects {
             };
         }
         match error {
-            // For everything else, the bucket is missing.
+            // For other operations, `NotFound` means that the bucket is missing.
             Error::NotFound { .. } if what == "read" && !is_bucket_missing(&problem) => {
                 StoreError::Missing { store, name }
             }
@@ -294,7 +297,6 @@ impl Objects {
     }
 }
 
-/// Azure calls a bucket a container.
 fn is_bucket_missing(problem: &str) -> bool {
     problem.starts_with("NoSuchBucket") || problem.starts_with("ContainerNotFound")
 }
@@ -307,7 +309,7 @@ fn first_cause(error: &Error) -> String {
     cause.to_string()
 }
 
-/// What a person can use of an error: the code and the message of the store, if it sent any.
+/// Extracts the store's error code and message, if it sent any.
 fn problem_of(cause: &str) -> String {
     let part = |name: &str| {
         let (_, rest) = cause.split_once(&format!("<{name}>"))?;
@@ -318,13 +320,14 @@ fn problem_of(cause: &str) -> String {
         let message = message.replace("&#39;", "'").replace("&quot;", "\"");
         format!("{code}: {message}")
     });
-    // The answer of a store can be a page of text.
+    // A response can be a whole page of text.
     let shown = said.as_deref().unwrap_or(cause).chars();
     let shown = shown.filter(|char| !char.is_control());
     shown.take(MAX_PROBLEM_CHARS).collect()
 }
 
-/// Azure removes objects in batches, whose answers the library shows in another way.
+/// Matches both forms in which `object_store` prints a status; the second is for Azure's batch
+/// deletes.
 fn has_status(cause: &str, status: &str) -> bool {
     let forms = [
         format!("status code: {status}"),
@@ -333,7 +336,8 @@ fn has_status(cause: &str, status: &str) -> bool {
     forms.iter().any(|form| cause.contains(form))
 }
 
-/// Whether the store wants a write again, because it still works on an earlier one. Some say in the same way that an object exists.
+/// Returns whether a write conflicts with one in progress and should be retried. Some stores use
+/// the same status for an existing object.
 /// <https://docs.aws.amazon.com/AmazonS3/latest/userguide/conditional-writes.html>
 fn is_busy(error: &Error) -> bool {
     let cause = first_cause(error);
@@ -342,7 +346,7 @@ fn is_busy(error: &Error) -> bool {
         && !problem_of(&cause).contains("AlreadyExists")
 }
 
-/// Whether the answer to a request was lost. The request may have been done.
+/// Returns whether the response was lost. The request may have succeeded.
 fn is_lost(error: &Error) -> bool {
     let mut cause: Option<&(dyn std::error::Error + 'static)> = Some(error);
     while let Some(error) = cause {
@@ -388,7 +392,7 @@ impl Store for Objects {
     }
 
     fn put(&self, name: &str, bytes: Bytes) -> Result<Put, StoreError> {
-        // The name of an object says how long it is needed.
+        // An object is locked until the expiry time in its name.
         let key = name.parse().ok().or_else(|| Beside::Needs.object(name));
         let client = match (&self.clients.locking, key) {
             (Some(locking), Some(Key { expires, .. })) if self.lock != Lock::None => {
@@ -413,7 +417,7 @@ impl Store for Objects {
             if said > max_bytes {
                 return Ok(Err(said));
             }
-            // What the store says is not what it sends.
+            // The store may send more than the size that it announced.
             let mut bytes = BytesMut::with_capacity(usize::try_from(said).unwrap_or_default());
             let mut parts = object.into_stream();
             while let Some(part) = parts.next().await {

@@ -1,4 +1,4 @@
-//! From the URL of a place to the store.
+//! Opens the store for a destination URL.
 
 use super::directory::Directory;
 use super::http::{Connector, LastAnswer};
@@ -10,15 +10,12 @@ use super::{azure, google, s3};
 use crate::store::cloud_options::{Opening, Unusable};
 
 impl StoreUrl {
-    /// Opens it. Credentials are read again each time. Sends no request yet.
-    ///
-    /// # Errors
-    /// A setting is missing or wrong.
+    /// Opens the store without sending a request. Each call rereads the credentials.
     pub fn open(&self, settings: &StoreSettings) -> Result<Box<dyn Store + Send>, UrlError> {
         self.open_for(false, settings)
     }
 
-    /// The same to read single objects of other tools.
+    /// Opens the store to read objects written by other tools.
     pub(crate) fn open_foreign(
         &self,
         settings: &StoreSettings,

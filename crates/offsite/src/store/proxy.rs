@@ -1,4 +1,5 @@
-//! The proxy between a node and its store, as curl finds it: in HTTPS_PROXY, HTTP_PROXY, ALL_PROXY and NO_PROXY.
+//! Connects through the proxy that `HTTPS_PROXY`, `HTTP_PROXY`, `ALL_PROXY` and `NO_PROXY` select,
+//! as curl does.
 
 use super::settings::Variables;
 use http::{HeaderValue, Uri};
@@ -16,7 +17,6 @@ use std::task::{Context, Poll};
 use tokio::net::TcpStream;
 use tower_service::Service;
 
-/// Where Google's cloud gives credentials to its machines.
 const GOOGLE_METADATA: &str = "metadata.google.internal";
 
 #[derive(Debug, Clone)]
@@ -37,12 +37,9 @@ impl Proxies {
         Proxies(Arc::new(matcher.build()))
     }
 
-    /// The proxy for a server, if there is one.
-    ///
-    /// # Errors
-    /// It cannot be used.
+    /// Returns the proxy for a URI, if any. Fails unless it is an `http://` proxy.
     pub(super) fn of(&self, to: &Uri) -> Result<Option<Intercept>, io::Error> {
-        // No proxy can answer for the services that give credentials to this machine.
+        // Metadata services are not reachable through a proxy.
         let host = to.host().unwrap_or_default();
         let is_link_local = match host.trim_matches(['[', ']']).parse() {
             Ok(IpAddr::V4(address)) => address.is_link_local(),
@@ -62,7 +59,8 @@ impl Proxies {
         }
     }
 
-    /// What a proxy that gets a whole request wants to see. In a tunnel, it has seen it before.
+    /// Returns the `Proxy-Authorization` value for a plain HTTP request. A tunnel authenticates
+    /// when it is opened.
     pub(super) fn authorization(&self, to: &Uri) -> Option<HeaderValue> {
         if to.scheme_str() != Some("http") {
             return None;
@@ -71,7 +69,7 @@ impl Proxies {
     }
 }
 
-/// Connects to a store, or to the proxy before it.
+/// Connects to a store directly or through a proxy.
 #[derive(Debug, Clone)]
 pub(super) struct Way {
     pub(super) tcp: Tcp,
@@ -94,7 +92,7 @@ impl Way {
             }
             io::Error::other(format!("proxy {name}: {cause}"))
         };
-        // A proxy reads requests that are not encrypted, and passes on everything else.
+        // Plain HTTP is forwarded by the proxy; everything else is tunneled.
         if to.scheme_str() == Some("http") {
             let stream = self.tcp.call(name.clone()).await;
             let stream = stream.map_err(|error| failed(error.into()))?;
@@ -196,7 +194,7 @@ mod tests {
         for direct in [
             "https://store.near.example/a",
             "https://10.1.2.3:9000/a",
-            // Those that give credentials.
+            // Metadata services.
             "http://169.254.169.254/latest",
             "http://[fd00:ec2::254]/latest",
             "http://metadata.google.internal/computeMetadata",

@@ -1,4 +1,4 @@
-//! Amazon S3, and stores that speak its protocol.
+//! Builds the clients for Amazon S3 and compatible stores.
 
 use super::http::retries;
 use super::object_store::{Clients, Locking};
@@ -15,8 +15,8 @@ use http::{HeaderMap, HeaderValue};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// What the library gets from the settings. With others, such as the address of a container service that it knows, it would ask servers that
-/// nobody has chosen.
+/// The settings passed to `object_store`. Others, such as its built-in container credentials
+/// address, would make it query servers that the user did not configure.
 const PASSED_ON: [&str; 11] = [
     "AWS_ACCESS_KEY_ID",
     "AWS_SECRET_ACCESS_KEY",
@@ -38,7 +38,7 @@ pub(super) fn clients(opening: Opening<'_>) -> Result<Clients, Unusable> {
         settings,
         connector,
     } = opening;
-    // Without an address of a person's choice, the library has none to ask for credentials.
+    // Disable the metadata service unless the user configures its address.
     let mut builder = AmazonS3Builder::new().with_metadata_endpoint("");
     for name in PASSED_ON {
         if let Some(value) = variables.get(name)
@@ -52,8 +52,8 @@ pub(super) fn clients(opening: Opening<'_>) -> Result<Clients, Unusable> {
     let endpoint = endpoint.map(|endpoint| endpoint.trim_end_matches('/'));
     let is_virtual = match variables.get("AWS_VIRTUAL_HOSTED_STYLE_REQUEST") {
         Some(value) => value.eq_ignore_ascii_case("true"),
-        // Amazon wants its buckets in the name of the host. Its certificate does not fit a bucket with a dot:
-        // https://docs.aws.amazon.com/AmazonS3/latest/userguide/VirtualHosting.html
+        // Amazon prefers virtual-hosted addressing, but its certificate does not cover bucket names
+        // with dots: https://docs.aws.amazon.com/AmazonS3/latest/userguide/VirtualHosting.html
         None => endpoint.is_none() && !bucket.contains(['.', ':']),
     };
     let region = variables.get("AWS_REGION");
@@ -68,17 +68,17 @@ pub(super) fn clients(opening: Opening<'_>) -> Result<Clients, Unusable> {
     let builder = builder
         .with_virtual_hosted_style_request(is_virtual)
         .with_bucket_name(bucket)
-        // The store compares it with what has arrived.
+        // The store verifies the checksum on receipt.
         .with_checksum_algorithm(Checksum::SHA256)
         .with_conditional_put(S3ConditionalPut::ETagMatch)
-        // Not every store has the request for many objects, and only the answer to this one names the version.
+        // Not every store supports bulk deletes, and only a single delete returns the version ID.
         .with_disable_bulk_delete(true)
         .with_retry(retries())
         .with_http_connector(connector.clone());
     let builder = with_identity(builder, variables, settings.credentials.clone());
     let builder = builder.ok_or(Unusable::NoCredentials)?;
     let usual = builder.clone().build()?;
-    // All clients share what they have got from a service for credentials.
+    // All clients share one credential cache.
     let builder = builder.with_credentials(usual.credentials().clone());
     let damaging = builder.clone().with_http_connector(connector.damaging());
     let usual = Arc::new(usual);
@@ -90,7 +90,8 @@ pub(super) fn clients(opening: Opening<'_>) -> Result<Clients, Unusable> {
     })
 }
 
-/// Chooses where credentials come from. Without a choice, the library would ask the metadata service of the cloud.
+/// Selects the credential source. Returns `None` if none is configured, because `object_store`
+/// would fall back to the metadata service.
 fn with_identity(
     builder: AmazonS3Builder,
     variables: &Variables,
@@ -119,7 +120,7 @@ fn with_identity(
     Some(builder.with_metadata_endpoint(service.trim_end_matches('/')))
 }
 
-/// Keys in a directory, which can change while a copy is made.
+/// Rereads the keys from a directory, because they can be rotated during an upload.
 #[derive(Debug)]
 struct Rotated(PathBuf);
 
@@ -147,7 +148,8 @@ impl CredentialProvider for Rotated {
     }
 }
 
-/// Each time needs a client of its own, because only headers of a client are signed.
+/// Returns a factory that builds one client per lock time, because only a client's default headers
+/// are signed.
 fn locking(builder: AmazonS3Builder) -> Locking {
     Box::new(move |lock, until| {
         let mode = match lock {
@@ -157,7 +159,8 @@ fn locking(builder: AmazonS3Builder) -> Locking {
         let until = until.strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
         let mut headers = HeaderMap::new();
         headers.insert("x-amz-object-lock-mode", HeaderValue::from_static(mode));
-        // A lock needs it: https://docs.aws.amazon.com/AmazonS3/latest/API/API_PutObject.html
+        // Object lock requires this header:
+        // https://docs.aws.amazon.com/AmazonS3/latest/API/API_PutObject.html
         headers.insert(
             "x-amz-sdk-checksum-algorithm",
             HeaderValue::from_static("SHA256"),
@@ -171,14 +174,14 @@ fn locking(builder: AmazonS3Builder) -> Locking {
     })
 }
 
-/// The library knows only the names of Amazon's other regions.
+/// Returns the endpoint of a China region, which `object_store` does not know.
 /// <https://docs.amazonaws.cn/en_us/general/latest/gr/endpoints-arns.html>
 fn in_china(region: &str) -> Option<String> {
     let is_there = region.starts_with("cn-");
     is_there.then(|| format!("https://s3.{region}.amazonaws.com.cn"))
 }
 
-/// The address of a store that has its buckets in the name of the host. People write it with the bucket and without.
+/// Prepends the bucket to the host name, unless the user already included it.
 fn with_bucket(endpoint: &str, bucket: &str) -> String {
     match endpoint.split_once("://") {
         Some((scheme, host)) if !host.starts_with(&format!("{bucket}.")) => {

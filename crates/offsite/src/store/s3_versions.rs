@@ -1,4 +1,4 @@
-//! Removes single versions of objects from a store with the protocol of S3.
+//! Deletes individual object versions from an S3-compatible store.
 
 use super::http::Connector;
 use super::object_store::Removing;
@@ -16,7 +16,8 @@ use std::time::Duration;
 const SIGNED_FOR: Duration = Duration::from_secs(60);
 const MAX_ERROR_BYTES: usize = 64 << 10;
 
-/// The library has no request for it: <https://docs.aws.amazon.com/AmazonS3/latest/API/API_DeleteObject.html>
+/// Signs the request by hand, because `object_store` cannot delete a version:
+/// <https://docs.aws.amazon.com/AmazonS3/latest/API/API_DeleteObject.html>
 pub(super) fn removing_versions(
     store: Arc<AmazonS3>,
     connector: &Connector,
@@ -46,7 +47,7 @@ pub(super) fn removing_versions(
                 .await
                 .map_or_else(|_| Bytes::new(), |body| body.to_bytes());
             let said = String::from_utf8_lossy(&body);
-            // As the library says it.
+            // Match the format of `object_store` errors.
             Err(failed(format!("status code: {status}: {said}")))
         }
         .boxed()

@@ -1,4 +1,4 @@
-//! How a store is used: its credentials, its address, and limits.
+//! Loads the credentials, endpoint and limits of a store.
 
 use super::url::{Protocol, UrlError};
 use crate::store::env_values::check;
@@ -9,9 +9,9 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
-/// No setting is longer, not even a bundle of certificates.
+/// Large enough for a certificate bundle.
 const MAX_VALUE_BYTES: u64 = 1 << 20;
-/// Variables that belong together: half of one identity and half of another one fit no store.
+/// Credential variables are replaced as a group, because a mix of two identities never works.
 const IDENTITY: [&str; 20] = [
     "AWS_ACCESS_KEY_ID",
     "AWS_SECRET_ACCESS_KEY",
@@ -35,25 +35,25 @@ const IDENTITY: [&str; 20] = [
     "GCE_METADATA_HOST",
 ];
 
-/// How a store is used. The default takes everything from the environment.
+/// The default reads all settings from the environment.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct StoreSettings {
-    /// A directory with one file for each setting, named as its environment variable, as Kubernetes mounts a Secret. These settings win over the
-    /// environment.
+    /// A directory with one file per environment variable, such as a mounted Secret. It overrides
+    /// the environment.
     pub credentials: Option<PathBuf>,
     pub lock: Lock,
     pub max_bytes_per_s: Option<u64>,
 }
 
-/// Whether the store refuses to remove a copy before its time.
+/// The S3 Object Lock mode, which prevents deleting a backup before it expires.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Lock {
     #[default]
     None,
-    /// People with a right of their own can remove it anyway.
+    /// Users with a special permission can bypass the lock.
     Governance,
-    /// Nobody can remove it, whatever it costs.
+    /// Nobody can bypass the lock, whatever the storage costs.
     Compliance,
 }
 
@@ -89,12 +89,12 @@ impl FromStr for Lock {
     }
 }
 
-/// Settings by the names of their environment variables. They contain secrets, and so have no `Debug`.
+/// Settings by environment variable name. Does not implement `Debug`, because it holds secrets.
 #[derive(Clone, Default)]
 pub(super) struct Variables(BTreeMap<String, String>);
 
 impl Variables {
-    /// Those of the environment, and those of a directory, which win.
+    /// Reads the environment, overridden by the files in `dir`.
     pub(super) fn read(dir: Option<&Path>) -> Result<Self, UrlError> {
         let all = std::env::vars_os().filter_map(|(name, value)| {
             Some((name.into_string().ok()?, value.into_string().ok()?))
@@ -124,16 +124,13 @@ impl Variables {
         Variables(all.map(|(n, v)| (n.to_string(), v.to_string())).collect())
     }
 
-    /// An empty value is none. Around others, there can be what editors and shells have left: the end of a line, or a byte-order mark.
+    /// Returns a value without surrounding whitespace or a byte-order mark. Empty counts as unset.
     pub(super) fn get(&self, name: &str) -> Option<&str> {
         let value = self.0.get(name).map(|value| trimmed(value));
         value.filter(|value| !value.is_empty())
     }
 
-    /// Checks all that a protocol has.
-    ///
-    /// # Errors
-    /// One cannot be right. The error names it.
+    /// Validates all settings that apply to a protocol.
     pub(super) fn check(&self, protocol: Protocol) -> Result<(), String> {
         let mut all = self.0.iter();
         all.try_for_each(|(name, value)| check(protocol, name, trimmed(value)))
@@ -145,7 +142,7 @@ fn trimmed(value: &str) -> &str {
 }
 
 fn files(dir: &Path) -> std::io::Result<BTreeMap<String, String>> {
-    // Kubernetes replaces all files at once, by changing this link. So they are read from where it leads.
+    // Kubernetes swaps this link to update all files atomically, so resolve it once.
     let dir = dir.join("..data").canonicalize().unwrap_or(dir.into());
     let mut files = BTreeMap::new();
     for entry in std::fs::read_dir(&dir)? {

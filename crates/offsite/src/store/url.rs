@@ -1,10 +1,10 @@
-//! The URL of a place for copies.
+//! Parses and formats destination URLs.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
-/// A place for copies.
+/// The location of off-site backups.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StoreUrl {
     Bucket {
@@ -16,7 +16,6 @@ pub enum StoreUrl {
     Directory(PathBuf),
 }
 
-/// How an object store is asked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Protocol {
     S3,
@@ -35,7 +34,7 @@ impl Protocol {
         }
     }
 
-    /// The settings with which most people use it.
+    /// Returns the most common credential variables, for error messages.
     fn usual_settings(self) -> &'static str {
         match self {
             Protocol::S3 => "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
@@ -47,7 +46,7 @@ impl Protocol {
     }
 }
 
-/// Why a URL or its settings cannot be used.
+/// An invalid destination URL, or invalid settings for it.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum UrlError {
@@ -105,7 +104,7 @@ impl FromStr for StoreUrl {
                 if !path.starts_with('/') {
                     return Err(unknown());
                 }
-                // One directory has one name, also with a slash at its end.
+                // Normalize the path, so that a directory has only one name.
                 Ok(StoreUrl::Directory(Path::new(path).components().collect()))
             }
             _ => Err(unknown()),

@@ -1,4 +1,4 @@
-//! Copies a proven backup to a place outside of the node. Nothing of it can disturb the backups on the node.
+//! Uploads a verified backup. An upload never affects the local backups.
 
 use crate::encryption::{Recipients, Sealing};
 use crate::format::{
@@ -32,43 +32,39 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use text::hex::hex;
 
-/// A pack is sent when it has this size. It is in memory until then.
+/// A pack is buffered in memory until it reaches this size.
 const PACK_BYTES: usize = 4 << 20;
-/// Units that are packed together: that takes a quarter less than each alone.
+/// Units per zstd frame. Compressing them together saves a quarter of the size.
 const FRAME_UNITS: usize = 64;
 const FRAME_BYTES: usize = FRAME_UNITS * UNIT_BYTES;
 
-/// How copies are made.
 pub struct Settings<'s> {
-    /// For whom they are encrypted. `None` for a directory whose readers may see everything.
+    /// `None` disables encryption, for a directory whose readers are trusted.
     pub recipients: Option<&'s Recipients>,
     pub keep: Keep,
     pub signer: &'s Signer,
-    /// The logbook of the node. Empty if there is none.
+    /// The node's logbook, or empty.
     pub logbook: String,
-    /// Whether a copy is only made if the store has lost a part of the last one.
+    /// Upload only if part of the last off-site backup is lost.
     pub only_if_lost: bool,
 }
 
-/// What was copied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Copied {
     pub copy: LastCopy,
     pub expires: Timestamp,
-    /// Bytes of new objects.
+    /// The total size of the new objects.
     pub sent_bytes: u64,
     pub sent_objects: u64,
-    /// Whether this backup had been copied before.
+    /// Whether the backup had already been uploaded.
     pub existed: bool,
     pub health: Health,
-    /// Since when copies are for other keys than before.
+    /// When the encryption keys last changed.
     pub key_since: Option<Timestamp>,
 }
 
-/// Copies a backup. `states` is the directory with the states of all places.
-///
-/// # Errors
-/// Why there is no copy. The next call goes on where this one ended.
+/// Uploads a backup. `states` holds the state directories of all destinations. After a failure, the
+/// next call resumes the upload.
 pub fn copy(
     backup: &Backup,
     store: &dyn Store,
@@ -81,7 +77,8 @@ pub fn copy(
     copy_in(&dir, None, backup, store, settings, now, monitor)
 }
 
-/// The same with the state in `dir`. `former` is the lineage of the last copy of a former life of the cluster, which stays longer.
+/// Uploads a backup with the state in `dir`. `former` is the lineage to use for a previous
+/// incarnation's final backup, which is retained longer.
 pub(crate) fn copy_in(
     dir: &Path,
     former: Option<LineageId>,
@@ -91,7 +88,7 @@ pub(crate) fn copy_in(
     now: Timestamp,
     monitor: &dyn Monitor,
 ) -> Result<Copied, CopyError> {
-    // Two processes with one state would both be right, and cost twice.
+    // Concurrent uploads would be correct, but would cost twice as much.
     let _lock = Repository::create(dir)?.lock()?;
     mount_check::check(store, dir)?;
     let mut shipment = Shipment::begin(backup, store, dir, settings, now, former, monitor)?;
@@ -102,7 +99,7 @@ pub(crate) fn copy_in(
     shipment.finish()
 }
 
-/// The last copy in a place, as the node remembers it, and what it knows of all.
+/// Returns the last upload to a destination and the health of all, according to the local state.
 #[must_use]
 pub(crate) fn last_in(states: &Path, place: &str) -> Option<(LastCopy, Health)> {
     let state = State::read(&state_dir(states, place))?;
@@ -123,12 +120,12 @@ struct Shipment<'s> {
     state: State,
     hash_key: HashKey,
     lifetime: Lifetime,
-    /// The marks when the copy exists.
+    /// The marks to store once the upload completes.
     marks: Marks,
     now: Timestamp,
-    /// Whether the store still has everything of the last copy.
+    /// Whether the last off-site backup is intact.
     is_last_whole: bool,
-    /// The packs that the manifest refers to, by their index in it.
+    /// The numbers of the referenced packs, in manifest order.
     used: Vec<u32>,
     index_of: HashMap<u32, u32>,
     open: Option<OpenPack>,
@@ -249,10 +246,10 @@ impl<'s> Shipment<'s> {
 
     fn send_files(&mut self, monitor: &dyn Monitor) -> Result<(), CopyError> {
         let backup = self.backup;
-        // Retention can remove the backup during a long copy. Files that are open stay.
+        // Open all files first, because retention can delete the backup during a long upload.
         let mut files = Vec::new();
         for name in backup.record.sha256.keys() {
-            // The block hashes are made again when a copy comes back.
+            // The block hashes are recomputed on download.
             if name != repository::directory::block_hashes::FILE {
                 files.push((name, DeviceFile::open(&backup.path(name))?));
             }
@@ -272,7 +269,7 @@ impl<'s> Shipment<'s> {
         Ok(())
     }
 
-    /// The places of a database that nothing uses, and its length without the SHA-256 at its end.
+    /// Returns the unused byte ranges of a database, and its length without the SHA-256 trailer.
     fn unused_of(&self, file: &DeviceFile) -> Result<(Vec<Range<u64>>, u64), CopyError> {
         let problem = |problem: String| CopyError::Backup {
             name: self.backup.name().into(),
@@ -356,14 +353,14 @@ impl<'s> Shipment<'s> {
         let mut trailer = Vec::new();
         reader.read_to_end(&mut trailer).map_err(&read_error)?;
         proof.update(&trailer);
-        // What the disk has damaged since the backup was proven must not become a copy.
+        // Do not complete the upload if the file was corrupted after its verification.
         if !proof.holds(self.backup, name) {
             return Err(CopyError::Backup {
                 name: self.backup.name().into(),
                 problem: format!("{name} is corrupt: it has changed since it was verified"),
             });
         }
-        // The SHA-256 at the end of a snapshot is not stored.
+        // The SHA-256 trailer of a snapshot is not stored.
         for _ in units_of(bytes)..units_of(file_bytes) {
             hashes.update(&UNUSED);
         }
@@ -380,7 +377,7 @@ impl<'s> Shipment<'s> {
         Ok(())
     }
 
-    /// The index of a pack in the manifest.
+    /// Returns the index of a pack in the manifest, adding the pack if necessary.
     fn index_of(&mut self, pack: u32) -> u32 {
         let next = u32::try_from(self.used.len()).unwrap_or(u32::MAX);
         *self.index_of.entry(pack).or_insert_with(|| {
@@ -389,7 +386,7 @@ impl<'s> Shipment<'s> {
         })
     }
 
-    /// Puts a unit into the open pack.
+    /// Appends a unit to the open pack.
     fn add(&mut self, unit: &[u8], hash: [u8; 16]) -> Result<Entry, CopyError> {
         debug_assert_ne!(hash, UNUSED);
         let open = match &mut self.open {
@@ -404,7 +401,7 @@ impl<'s> Shipment<'s> {
         let place = u32::try_from(open.units).unwrap_or(u32::MAX);
         open.frame.extend_from_slice(unit);
         open.units += 1;
-        // Only the last unit of a file can be shorter, and so the places of those after it in a pack would not fit.
+        // Pad the short last unit of a file, so that later units in the pack stay aligned.
         open.frame
             .resize(open.frame.len().next_multiple_of(UNIT_BYTES), 0);
         if open.frame.len() >= FRAME_BYTES {
@@ -423,7 +420,7 @@ impl<'s> Shipment<'s> {
         open.is_some_and(|open| open.sealing.packed_bytes >= PACK_BYTES)
     }
 
-    /// Sends a pack, and notes it together with what is known of the units so far.
+    /// Uploads a pack, and saves the state with the unit entries so far.
     fn send_pack(
         &mut self,
         mut open: OpenPack,
@@ -435,7 +432,8 @@ impl<'s> Shipment<'s> {
         let object: Bytes = open.sealing.finish().map_err(CopyError::Seal)?.into();
         let sha256 = hex(digest(&SHA256, &object).as_ref());
         let mut key = self.random_key()?;
-        // If the answer to a try was lost, the library has repeated it. A node may have no right to read what is there.
+        // A retry after a lost response finds the object present. The node may lack permission to
+        // read and compare it, so use a new name.
         if self.store.put(&key.to_string(), object.clone())? == Put::Exists {
             key = self.random_key()?;
             self.put(&key, object.clone())?;
@@ -482,7 +480,7 @@ impl<'s> Shipment<'s> {
         let name = key.to_string();
         let bytes = object.len() as u64;
         if self.store.put(&name, object.clone())? == Put::Exists {
-            // The answer to an earlier try was lost, or somebody has put something else there.
+            // Either an earlier attempt's response was lost, or another writer took the name.
             if self.store.get(&name, bytes)? != object {
                 return Err(CopyError::Taken {
                     store: self.store.name(),
@@ -494,7 +492,7 @@ impl<'s> Shipment<'s> {
         Ok(())
     }
 
-    /// Writes the manifest, with which the copy exists.
+    /// Writes the manifest, which commits the upload.
     fn finish(mut self) -> Result<Copied, CopyError> {
         let record = &self.backup.record;
         let kind = Kind::Manifest {
@@ -567,7 +565,8 @@ impl<'s> Shipment<'s> {
         })
     }
 
-    /// Writes beside a manifest what all copies need. Without it, only the private key shows which ones can come back.
+    /// Writes the pack references next to a manifest, so that restorability can be checked without
+    /// the private key.
     fn put_needs(&mut self, key: &Key, writing: &Writing) -> Result<(), CopyError> {
         let mut needs = self.state.needs(writing);
         needs.member = Some(self.backup.record.member.id.clone());
@@ -586,7 +585,6 @@ impl<'s> Shipment<'s> {
     }
 }
 
-/// The ID of the cluster that a backup is of.
 pub(crate) fn cluster_of(backup: &Backup) -> Result<u64, CopyError> {
     let cluster = u64::from_str_radix(&backup.record.member.cluster_id, 16);
     cluster.map_err(|_| CopyError::Backup {

@@ -1,4 +1,4 @@
-//! What is wrong with the copies of a node, and how the node knows.
+//! Summarizes the health of a node's off-site backups.
 
 use crate::format::Loss;
 use crate::format::{Key, Kind};
@@ -6,24 +6,24 @@ use crate::lifecycle::EarlyRule;
 use crate::upload_state::State;
 use jiff::{SignedDuration, Timestamp};
 
-/// Somebody who has learned of a loss need not hear of it for a year.
+/// How long a loss is reported. The backup itself may not expire for a year.
 const NEWS: SignedDuration = SignedDuration::from_hours(30 * 24);
 
-/// What a node knows of its copies that still stay.
+/// What a node knows about its unexpired off-site backups.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Health {
-    /// When names and sizes were compared with what the store lists.
+    /// When names and sizes were last compared with a listing.
     pub listed_at: Option<Timestamp>,
-    /// When some data was read back. `None` if never: the node may have no right to read.
+    /// When data was last scrubbed. `None` if never; the node may lack read permission.
     pub read_at: Option<Timestamp>,
     /// Newest first.
     pub lost: Vec<LostCopy>,
-    /// The newest copy of another server that copies to the same place, under the same names.
+    /// The newest backup of another server that uploads to this destination under the same names.
     pub other_server: Option<String>,
     pub early_rule: Option<EarlyRule>,
 }
 
-/// A copy that cannot come back.
+/// An off-site backup that is not restorable.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LostCopy {
     /// The name of the backup.
@@ -42,7 +42,7 @@ impl Health {
         let whole: Vec<_> = whole.filter_map(|copy| backup(&copy.manifest)).collect();
         let lost = state.copies.iter().rev().filter_map(|copy| {
             let (loss, since) = copy.lost?;
-            // What was sent once more is not lost.
+            // A backup that was uploaded again is not lost.
             let backup = backup(&copy.manifest).filter(|backup| !whole.contains(backup))?;
             Some(LostCopy {
                 backup,
@@ -59,7 +59,7 @@ impl Health {
         }
     }
 
-    /// What people must know of the losses of the last weeks, and of those that will come.
+    /// Describes recent losses, and any lifecycle rule that will cause more.
     #[must_use]
     pub fn problem(&self, now: Timestamp) -> Option<String> {
         let rule = self.early_rule.as_ref().map(ToString::to_string);

@@ -1,4 +1,5 @@
-//! Copies the newest proven backup of a node, with the state and the key that the node keeps beside its backups.
+//! Uploads a node's newest verified backup, using the state and signing key stored with its
+//! backups.
 
 use crate::encryption::Recipients;
 use crate::format::{Keep, Key};
@@ -20,12 +21,11 @@ use repository::transfer::{TransferError, chosen};
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// The directory in that of the backups where a node keeps the state of its copies.
+/// The subdirectory of the backup directory that holds the upload state.
 const STATES: &str = ".offsite";
-/// How many older backups are tried if the newest one is damaged.
+/// How many older backups are tried if the newest one is corrupt.
 const MOST_OLDER: usize = 3;
 
-/// Why the newest backup has no copy.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum NewestError {
@@ -41,26 +41,26 @@ pub enum NewestError {
     Copy(#[from] CopyError),
 }
 
-/// The backups of a node, and how they are copied.
+/// Uploads the backups of one node.
 pub struct NodeCopies<'n> {
-    /// The directory of the backups.
     pub backup_path: &'n Path,
     pub recipients: Option<&'n Recipients>,
     pub keep: Keep,
 }
 
-/// A copy, and who has signed it.
+/// The result of a node's upload.
 pub struct Signed {
     pub copied: Copied,
-    /// The public key of the node, as hex digits.
+    /// The node's public signing key, in hex.
     pub signer: String,
-    /// When a person last proved that copies of this cluster can be decrypted.
+    /// When a user last verified that this cluster's backups can be decrypted.
     pub decrypted_at: Option<Timestamp>,
-    /// What makes copies in this place weaker than people may think.
+    /// Reasons why the destination protects less than the user may expect.
     pub warnings: Vec<String>,
 }
 
-/// The last backups of former lives of the cluster that had no copy, and what became of them. The copy of a damaged one is that of a backup before it.
+/// The final backups of previous incarnations that were not yet uploaded, with their results. A
+/// corrupt one is replaced by an earlier backup.
 pub type FormerCopies = Vec<(String, Result<Copied, CopyError>)>;
 
 impl NodeCopies<'_> {
@@ -78,19 +78,14 @@ impl NodeCopies<'_> {
         }
     }
 
-    /// Uploads the newest verified backup that this node made. An imported backup may belong to
+    /// Uploads the newest verified backup that this node took. An imported backup may belong to
     /// another cluster, whose data must not reach this destination.
-    ///
-    /// # Errors
-    /// Why there is no copy.
     pub fn copy(&self, store: &dyn Store, monitor: &dyn Monitor) -> Result<Signed, NewestError> {
         self.copy_if(false, store, monitor)
     }
 
-    /// Looks whether the store still has everything. Copies the newest proven backup only if a part of the last copy is lost.
-    ///
-    /// # Errors
-    /// The store did not answer, or there is no copy in the place of the lost one.
+    /// Checks the store, and uploads the newest verified backup only if part of the last upload is
+    /// lost.
     pub fn check(&self, store: &dyn Store, monitor: &dyn Monitor) -> Result<Signed, NewestError> {
         self.copy_if(true, store, monitor)
     }
@@ -106,7 +101,7 @@ impl NodeCopies<'_> {
         let states = self.states();
         Repository::create(&states)?;
         let signer = Signer::of_node(&states).map_err(NewestError::Signer)?;
-        // A copy without it is a copy.
+        // The logbook is optional.
         let logbook = Logbook::of(&repository).read().unwrap_or_default();
         let settings = Settings {
             only_if_lost,
@@ -120,7 +115,8 @@ impl NodeCopies<'_> {
             let CopyError::Backup { name, problem } = error else {
                 return error;
             };
-            // If etcd is lost, there will be no newer one. It is a failure all the same: a disk that damages backups needs a person.
+            // Fall back to an older backup, because there will be no newer one if etcd is lost.
+            // Still fail: a disk that corrupts backups needs attention.
             let older = self.older(&repository, &newest, store);
             let copied = older.iter().map(copy).find(|copied| {
                 let is_damaged = matches!(copied, Err(CopyError::Backup { .. }));
@@ -135,7 +131,7 @@ impl NodeCopies<'_> {
         })?;
         let key = Key::parse_short(&copied.copy.manifest);
         let decrypted_at = key.and_then(|key| {
-            // Without an answer, it is unknown, and the copy exists anyway.
+            // The upload succeeded, so a failure here only leaves the time unknown.
             let proven = key_marker::last(store, key.holder.cluster).ok().flatten();
             proven.filter(|at| copied.key_since.is_none_or(|since| *at >= since))
         });
@@ -161,7 +157,7 @@ impl NodeCopies<'_> {
         })
     }
 
-    /// The proven backups of the same etcd that are newer than the last copy, newest first.
+    /// Returns the fallback backups that are newer than the last upload, newest first.
     fn older(&self, repository: &Repository, newest: &Backup, store: &dyn Store) -> Vec<Backup> {
         let last = last_in(&self.states(), &store.name()).map(|(last, _)| last.backup);
         let mut older = before(newest, &repository.local_entries().unwrap_or_default());
@@ -189,11 +185,8 @@ impl NodeCopies<'_> {
         warnings
     }
 
-    /// Copies the last backup of each former life of the cluster that stays on this node, once and for 13 months. What runs in its place lets the
-    /// other copies expire. Returns the new copies, and what went wrong.
-    ///
-    /// # Errors
-    /// The backups cannot be read.
+    /// Uploads the final backup of each previous incarnation on this node, once, to be retained for
+    /// 13 months. The successor cluster lets its other off-site backups expire.
     pub fn copy_former(
         &self,
         store: &dyn Store,
@@ -214,12 +207,12 @@ impl NodeCopies<'_> {
         let settings = self.settings(&signer, &[]);
         let mut done = Vec::new();
         for last in backups {
-            // Without a name of their life, older backups can be of another former cluster.
+            // Without a recorded incarnation, older backups may belong to another previous cluster.
             let before = last.record.life.as_ref().map(|_| before(last, &entries));
             let before = before.unwrap_or_default();
             let copied =
                 previous_cluster::copy((last, &before), store, &states, &settings, monitor);
-            // The next turn goes on with this one. Another one would take its state.
+            // The next call resumes this upload. Starting another one would overwrite its state.
             let goes_on = matches!(copied, Err(CopyError::Store(_) | CopyError::Stopped));
             if let Some(copied) = copied.transpose() {
                 done.push((last.name().into(), copied));
@@ -231,7 +224,8 @@ impl NodeCopies<'_> {
         Ok(done)
     }
 
-    /// The last copy in a place, as the node remembers it, until when it stays, and what the node knows of all.
+    /// Returns the last upload to a destination, its manifest key and the health of all uploads,
+    /// according to the local state.
     #[must_use]
     pub fn last(&self, place: &StoreUrl) -> Option<(LastCopy, Key, Health)> {
         let (last, health) = last_in(&self.states(), &place.to_string())?;
@@ -240,7 +234,7 @@ impl NodeCopies<'_> {
     }
 }
 
-/// The proven backups of the same etcd that are tried if one is damaged, newest first.
+/// Returns earlier verified backups of the same incarnation, newest first, as fallbacks for `own`.
 fn before(own: &Backup, entries: &[Entry]) -> Vec<Backup> {
     let of = |backup: &Backup| {
         let record = &backup.record;

@@ -1,4 +1,7 @@
 //! Uploads backups from a node, and repairs what the object store has lost.
+//!
+//! [`latest_backup`] chooses the backup, [`backup`] uploads it, and [`health`] reports losses. Each
+//! upload first reconciles the local state with the store and scrubs some objects.
 
 pub mod backup;
 pub mod health;

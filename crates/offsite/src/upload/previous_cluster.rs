@@ -1,7 +1,8 @@
-//! The last copy of a former life of the cluster.
+//! Uploads the final backup of a previous incarnation.
 //!
-//! A cluster that is built again often has the same ID. Its copies then take the place of the old ones, whose names say that they expire soon. All
-//! versions of `prune` go by these names. So the last backup is sent once more, with a name that says 13 months.
+//! A rebuilt cluster often has the same ID, so its backups displace the old ones, which expire
+//! soon. Every version of `prune` goes by the expiry time in the name, so the final backup is
+//! uploaded again under a name that expires in 13 months.
 
 use crate::catalog::filter::Whose;
 use crate::catalog::restorability::{Condition, conditions};
@@ -30,7 +31,8 @@ fn lineage_of(backup: &Backup, settings: &Settings<'_>) -> Result<LineageId, Cop
     ))
 }
 
-/// The lineages of the node of a backup that have a copy which is not lost. The state may be lost, so the store says it.
+/// Returns the `wanted` lineages that have a backup that needs no replacement. Asks the store,
+/// because the local state may be lost.
 fn stored(
     backup: &Backup,
     wanted: &[LineageId],
@@ -53,7 +55,8 @@ fn stored(
     Ok(whole.map(|(copy, _)| copy.key.holder.lineage).collect())
 }
 
-/// Copies the last backup, or the first whole one of those before it, unless the store has that. Who is interrupted goes on the next time.
+/// Uploads `last`, or else the first intact backup in `before`, unless the store has it. An
+/// interrupted upload resumes on the next call.
 pub(crate) fn copy(
     (last, before): (&Backup, &[Backup]),
     store: &dyn Store,
@@ -65,7 +68,7 @@ pub(crate) fn copy(
     let lineages = all().map(|backup| lineage_of(backup, settings));
     let lineages = lineages.collect::<Result<Vec<_>, _>>()?;
     let stored = stored(last, &lineages, store)?;
-    // Copies of the running life must not wait, so this has a state of its own.
+    // Use a separate state, so that uploads of the current incarnation are not blocked.
     let dir = state_dir(states, &format!("{} former", store.name()));
     let begun = State::read(&dir).map(|state| state.holder().lineage);
     let begun = begun.filter(|begun| lineages.contains(begun));
@@ -73,14 +76,15 @@ pub(crate) fn copy(
         if stored.contains(&lineage) {
             return Ok(None);
         }
-        // A copy finds damage only at its end, and each try would send objects that stay for 13 months. One that goes on needs its time.
+        // Check first: an upload detects corruption only at its end, and each attempt would leave
+        // objects for 13 months. A resumed upload skips the check to save time.
         if !begun.map_or_else(|| is_whole(backup, monitor), |begun| Ok(begun == lineage))? {
             continue;
         }
         let now = Timestamp::now();
         let copied = copy_in(&dir, Some(lineage), backup, store, settings, now, monitor);
         if matches!(copied, Ok(_) | Err(CopyError::Backup { .. })) {
-            // It is not needed any more. What cannot be removed is used again.
+            // The state is obsolete. If it cannot be removed, it is reused.
             let _ = durable_file::remove_dir(&dir);
         }
         return copied.map(Some);

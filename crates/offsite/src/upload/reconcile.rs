@@ -1,4 +1,4 @@
-//! What a node knows before it makes a copy: its state, compared with what the store has. What is lost is sent again with the next copy.
+//! Reconciles the upload state with the store before an upload, so that lost data is sent again.
 
 use crate::format::Loss;
 use crate::format::{Key, Kind, ROOT, time_text};
@@ -15,16 +15,17 @@ use repository::directory::{Backup, time_of_name};
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// What expires is decided by the clock of the node, and removed by that of the store.
+/// The node's clock sets expiry times, but the store's clock enforces them.
 const MAX_SKEW: SignedDuration = SignedDuration::from_mins(5);
 
 pub(crate) struct Resumed {
     pub(crate) state: State,
-    /// Whether the store still has everything of the last copy.
+    /// Whether the last off-site backup is intact.
     pub(crate) is_last_whole: bool,
 }
 
-/// Goes on with a state, or with a fresh one if another machine has gone on with this one.
+/// Reconciles `state` with the store. Switches to a fresh state if another machine has continued
+/// this lineage.
 pub(crate) fn resume(
     mut state: State,
     fresh: impl FnOnce() -> Result<State, CopyError>,
@@ -50,7 +51,7 @@ pub(crate) fn resume(
     };
     let written = state.writing.take();
     if let Some(written) = written.filter(|written| is_there(&written.copy.manifest)) {
-        // The process ended after its last step and before it could note that.
+        // The process stopped after writing the manifest but before recording that.
         state.copied(written);
         state.write(dir).map_err(state_error)?;
     }
@@ -61,9 +62,11 @@ pub(crate) fn resume(
     });
     let own = state.last.as_ref().map(|copy| copy.backup.clone());
     if newest.max() > own {
-        // Another machine writes with a copy of this state, or the disk was set back. Each goes on with a lineage of its own.
+        // Another machine uses a clone of this state, or the disk was rolled back. Each continues
+        // in its own lineage.
         let other = fresh()?;
-        // The last copy of a former cluster always has the same lineage. To begin again would send all of it each time.
+        // A final backup always has the same lineage. Starting over would resend all of it each
+        // time.
         if other.holder() != state.holder() {
             state = other;
         }
@@ -100,12 +103,12 @@ pub(crate) fn resume(
         let made = copies.find(|made| made.manifest == last.manifest);
         match made {
             Some(made) => made.lost.is_none(),
-            // An older program has made it, and did not note what it needs.
+            // An older version uploaded the backup and did not record its packs.
             None => is_there(&last.manifest) && losses.is_empty(),
         }
     });
     state.write(dir).map_err(state_error)?;
-    // Copies that failed have left files, in the place of the backups.
+    // Failed uploads leave files in the backup directory.
     state.sweep(dir).map_err(state_error)?;
     Ok(Resumed {
         state,
@@ -113,7 +116,8 @@ pub(crate) fn resume(
     })
 }
 
-/// Sorts out which packs can be used. What was lost can be there again, for example because somebody has restored it from an archive.
+/// Separates usable packs from lost ones. A lost pack can reappear, for example after a restore
+/// from archive storage.
 fn sort_out(
     state: &mut State,
     packs: BTreeMap<u32, StoredPack>,
@@ -134,7 +138,7 @@ fn sort_out(
     losses
 }
 
-/// Notes which copies cannot come back.
+/// Records which backups are not restorable.
 fn note_losses(
     state: &mut State,
     losses: &BTreeMap<u32, Loss>,
@@ -192,15 +196,16 @@ fn check_clock(store: &dyn Store) -> Result<(), CopyError> {
     Ok(())
 }
 
-/// Whether the cluster has begun again since the last copy, and with the same ID. The copies of the lost one must not go as if they were older ones
-/// of this.
+/// Returns whether the cluster was reset or restored under the same ID since the last upload. The
+/// lost cluster's backups must not be pruned as if they were older backups of the new one.
 pub(crate) fn is_built_again(state: &State, backup: &Backup) -> bool {
     const DAY: SignedDuration = SignedDuration::from_hours(24);
     let last = state.last.as_ref();
     last.is_some_and(|last| {
         let record = &backup.record;
         let is_later = *backup.name() > *last.backup && record.life != state.life;
-        // It can have passed the old revision already, or a restore has raised it. But a node that keeps no backup names a new life each time.
+        // The revision may already be higher, or have been bumped by a restore. But a node that
+        // retains no backups records a new incarnation every time.
         let began = state.life.as_deref().and_then(time_of_name);
         let lasted = began.zip(time_of_name(&last.backup));
         let has_lasted = lasted.is_some_and(|(began, last)| last.duration_since(began) >= DAY);

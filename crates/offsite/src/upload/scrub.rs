@@ -1,4 +1,5 @@
-//! Reads packs back by turns, because a list does not show what a store has damaged. Nobody needs a key to see whether a pack is what was sent.
+//! Scrubs packs and manifests in rotation, because a listing does not reveal corruption. Comparing
+//! their hashes needs no private key.
 
 use crate::format::Loss;
 use crate::format::{Beside, ROOT};
@@ -13,20 +14,22 @@ use std::collections::BTreeMap;
 use text::hex::hex;
 
 const DAY: SignedDuration = SignedDuration::from_hours(24);
-/// So much is read back each day: less than 1 GiB a month, because some stores want money for it.
+/// Less than 1 GiB per month, because some providers charge for downloads.
 pub(crate) const READ_EACH_DAY: u64 = 33 << 20;
-/// A copy waits for this, and each failure can take a minute. Who has no right to read learns it soon.
+/// The upload waits for the scrub, and each failure can take a minute. This also ends the scrub
+/// early without read permission.
 const MOST_FAILURES: usize = 3;
 
 impl Checked {
-    /// Whether a day is over since it last read.
+    /// Returns whether a day has passed since the last scrub.
     pub(crate) fn is_turn(&self, now: Timestamp) -> bool {
         let is_over = |since: Timestamp| now.duration_since(since).abs() >= DAY;
         self.turn_at.is_none_or(is_over)
     }
 }
 
-/// Once a day, reads the packs that have waited longest. What somebody calls damaged is read at once, before that is believed.
+/// Once a day, scrubs the least recently checked packs. A pack with a new corruption marker is
+/// checked immediately, before the marker is trusted.
 pub(crate) fn read_some(
     packs: &mut BTreeMap<u32, StoredPack>,
     checked: &mut Checked,
@@ -68,7 +71,7 @@ pub(crate) fn read_some(
             break;
         }
     }
-    // Otherwise the store is away, or the node has no right to read. It needs none.
+    // If nothing was readable, the store is down or the node lacks the optional read permission.
     if has_read {
         checked.read_at = Some(now);
         for number in failed {
@@ -82,7 +85,8 @@ pub(crate) fn read_some(
     }
 }
 
-/// What is read, by its number: what somebody calls damaged, what failed on the day before, and what has waited longest.
+/// Returns the pack numbers in scrub order: marked as corrupt, previously failed, then least
+/// recently checked.
 fn in_order(packs: &BTreeMap<u32, StoredPack>, stored: &Stored, is_turn: bool) -> Vec<u32> {
     let listed = packs.iter().filter(|(_, pack)| {
         let listed = stored.listed_loss(&pack.key, pack.bytes);
@@ -94,14 +98,14 @@ fn in_order(packs: &BTreeMap<u32, StoredPack>, stored: &Stored, is_turn: bool) -
         let looked_at = pack.seen_at.max(pack.found.map(|(_, at)| at));
         (!pack.is_doubted(stored), !fails(pack), looked_at)
     });
-    // The store may only have been slow on the days on which this one failed.
+    // The store may just have been slow on the days when this pack failed.
     let may_be_whole = |pack: &StoredPack| pack.found.is_some() && pack.fails_since.is_some();
     if let Some(first) = waiting.iter().position(|(_, pack)| may_be_whole(pack)) {
         let first = waiting.remove(first);
         waiting.insert(0, first);
     }
     if waiting.iter().any(|(_, pack)| pack.fails_since.is_some()) {
-        // The last good one shows whether the store gives anything.
+        // Read a good pack first, to learn whether the store serves anything.
         let is_good = |pack: &StoredPack| pack.found.is_none() && !fails(pack);
         if let Some(last) = waiting.iter().rposition(|(_, pack)| is_good(pack)) {
             let last = waiting.remove(last);
@@ -111,17 +115,18 @@ fn in_order(packs: &BTreeMap<u32, StoredPack>, stored: &Stored, is_turn: bool) -
     waiting.into_iter().map(|(number, _)| *number).collect()
 }
 
-/// How many manifests are read back each day. They are small, and there are some 80.
+/// Manifests are small, and there are about 80.
 const MANIFESTS_EACH_DAY: usize = 10;
 
-/// Whether a person has found a manifest damaged, and this node has not read it since.
+/// Returns whether a manifest has a corruption marker that is newer than its last scrub.
 pub(crate) fn is_noted(made: &Made, listed: &[StoredObject]) -> bool {
     let note = Beside::Damaged.name(&format!("{ROOT}/{}", made.manifest));
     let note = listed.iter().find(|found| found.name == note);
     note.is_some_and(|note| made.read.is_none_or(|(at, _)| Some(at) < note.written_at))
 }
 
-/// Reads the manifests that a person has found damaged, and once a day those that have waited longest.
+/// Scrubs the manifests that are marked as corrupt and, once a day, the least recently checked
+/// ones.
 pub(crate) fn read_manifests(
     copies: &mut [Made],
     checked: &Checked,
@@ -132,7 +137,7 @@ pub(crate) fn read_manifests(
     let mut waiting: Vec<_> = copies.iter_mut().collect();
     waiting
         .retain(|made| made.object.is_some() && (checked.is_turn(now) || is_noted(made, listed)));
-    // New ones wait, too: there can be more of them each day than are read.
+    // New manifests get no priority, because a day can add more than are scrubbed.
     waiting.sort_by_key(|made| match made.read {
         _ if is_noted(made, listed) => None,
         Some((at, _)) => Some(at),
@@ -146,9 +151,9 @@ pub(crate) fn read_manifests(
         let is_damaged = match store.get(&format!("{ROOT}/{}", made.manifest), sent.bytes) {
             Ok(object) => hex(digest(&SHA256, &object).as_ref()) != sent.sha256,
             Err(StoreError::TooLarge { .. }) => true,
-            // The list shows it.
+            // The listing already shows this.
             Err(StoreError::Missing { .. } | StoreError::Archived { .. }) => continue,
-            // The node needs no right to read.
+            // Read permission is optional for nodes.
             Err(_) if failures + 1 >= MOST_FAILURES => return,
             Err(_) => {
                 failures += 1;

@@ -1,4 +1,4 @@
-//! Whether a file of a backup is still as it was when it was proven.
+//! Checks that the files of a local backup have not changed since they were verified.
 
 use crate::upload_error::CopyError;
 use disk::direct_read::DeviceFile;
@@ -10,7 +10,8 @@ use std::io::Read;
 use text::hex::hex;
 
 pub(crate) enum Proof {
-    /// A backup has hashes of the blocks of its snapshot. Where a processor has no instructions for SHA-256, they take less than a tenth of its time.
+    /// Uses the snapshot's block hashes, which are over ten times faster than SHA-256 on CPUs
+    /// without SHA instructions.
     Blocks(Box<block_hashes::Hasher>),
     Sha256(Box<Context>),
 }
@@ -31,7 +32,7 @@ impl Proof {
         }
     }
 
-    /// Whether the bytes so far are what the record of the backup says.
+    /// Returns whether the hashed bytes match the backup's metadata.
     pub(crate) fn holds(self, backup: &Backup, name: &str) -> bool {
         let (name, found) = match self {
             Proof::Blocks(hasher) => (block_hashes::FILE, digest(&SHA256, &hasher.finish())),
@@ -41,10 +42,10 @@ impl Proof {
     }
 }
 
-/// Whether a copy of a backup would find all its files as they were. What cannot be read is not whole.
+/// Returns whether all files to upload are readable and match the backup's metadata.
 pub(crate) fn is_whole(backup: &Backup, monitor: &dyn Monitor) -> Result<bool, CopyError> {
     let mut buf = vec![0; 1 << 20];
-    // The block hashes are not copied.
+    // The block hashes are not uploaded.
     for name in backup
         .record
         .sha256

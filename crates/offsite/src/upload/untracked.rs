@@ -1,5 +1,6 @@
-//! Looks at the copies of a node that are not in its state. Most are from before it has lost that state, as when its cluster was built again: some of them are
-//! read back each day. Others can be those of another server with the same names.
+//! Inspects a node's off-site backups that are not in its upload state. Most predate a loss of that
+//! state, such as a cluster rebuild, and are scrubbed in rotation. Others may belong to another
+//! server with the same names.
 
 use crate::catalog::filter::Whose;
 use crate::catalog::restorability::needs;
@@ -12,17 +13,17 @@ use jiff::{SignedDuration, Timestamp};
 use repository::directory::name_of;
 use std::collections::BTreeMap;
 
-/// The node also reads its own copies.
+/// Leaves part of the daily budget for the current lineage.
 const READ_EACH_DAY: u64 = 16 << 20;
 const MOST_FAILURES: usize = 3;
-/// A copy waits for this, and objects can be small.
+/// The upload waits for the scrub, and objects can be small.
 const MOST_OBJECTS: usize = 100;
-/// Each takes some requests. A node begins again a few times in a year.
+/// Each lineage costs several requests. A node starts only a few per year.
 const MOST_LINEAGES: usize = 10;
-/// A server that has copied within this time still works.
+/// A server that uploaded within this period is active.
 const AT_WORK: SignedDuration = SignedDuration::from_hours(25);
 
-/// All copies with the names of this node.
+/// Lists all backups with this node's name and cluster ID.
 pub(crate) fn of_node(store: &dyn Store, own: &Holder) -> Result<Vec<Copy>, StoreError> {
     let whose = Whose {
         node: Some(&own.node),
@@ -31,8 +32,8 @@ pub(crate) fn of_node(store: &dyn Store, own: &Holder) -> Result<Vec<Copy>, Stor
     copies(store, &whose)
 }
 
-/// The newest copy of another server that copies side by side with this one. Servers with the same name and the same addresses have the same IDs, also if they
-/// are of different clusters.
+/// Returns the newest backup of another server that uploads concurrently. Servers with the same
+/// name and addresses have the same IDs, even in different clusters.
 pub(crate) fn of_other_server(copies: &[Copy], own: &Holder, now: Timestamp) -> Option<String> {
     let began = copies.iter().rfind(|copy| copy.key.holder == *own)?;
     let since = now.checked_sub(AT_WORK).ok().map(name_of)?;
@@ -43,8 +44,8 @@ pub(crate) fn of_other_server(copies: &[Copy], own: &Holder, now: Timestamp) -> 
     (newest.made > since).then(|| newest.backup.clone())
 }
 
-/// Reads the objects that have waited longest, and marks those that are damaged, so that nobody is offered a copy that needs them. `read` has when each of them
-/// was read. Returns how many bytes that were.
+/// Scrubs the least recently checked objects and marks corrupt ones, so that backups that need them
+/// are not offered. `read` holds the last scrub time of each object. Returns the bytes read.
 pub(crate) fn read_some(
     store: &dyn Store,
     copies: &[Copy],
@@ -67,7 +68,7 @@ pub(crate) fn read_some(
             break;
         }
         let name = format!("{ROOT}/{key}");
-        // Nobody reads it again to take a mark back, so one wrong answer of the store is not enough.
+        // Read twice before marking, because no later scrub removes the marker.
         let found = match is_whole(store, &name, &sum) {
             Ok(false) => is_whole(store, &name, &sum),
             found => found,
@@ -75,9 +76,9 @@ pub(crate) fn read_some(
         match found {
             Ok(true) => {}
             Ok(false) => drop(mark_damaged(store, &name)),
-            // The list shows it.
+            // The listing already shows this.
             Err(StoreError::Missing { .. } | StoreError::Archived { .. }) => {}
-            // The node needs no right to read.
+            // Read permission is optional for nodes.
             Err(_) => {
                 failures += 1;
                 continue;
@@ -96,7 +97,7 @@ fn is_whole(store: &dyn Store, name: &str, sum: &Sum) -> Result<bool, StoreError
     }
 }
 
-/// What the other copies of this node need, by their names.
+/// Returns the checksums of the objects that the node's other lineages reference, by name.
 fn others(store: &dyn Store, copies: &[Copy], own: &Holder) -> BTreeMap<String, Sum> {
     let mut lineages: BTreeMap<&Holder, Vec<&Copy>> = BTreeMap::new();
     for copy in copies.iter().filter(|copy| copy.key.holder != *own) {
