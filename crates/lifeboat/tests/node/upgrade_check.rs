@@ -1,4 +1,4 @@
-//! What breaks the next upgrade, by the backups of a node alone.
+//! Tests that `upgrade-check` finds upgrade blockers from a node's backups alone.
 
 use crate::support::node::{backup_once, command, lifeboat, text, told};
 use serde_json::{Value, json};
@@ -8,7 +8,7 @@ use tempfile::TempDir;
 use test_support::etcd_binaries::{Version, require, require_usual};
 use test_support::etcd_server::{Prepared, Server};
 
-/// Stores the only node of a cluster, and what kubeadm knows of it.
+/// Stores a single Node and, unless `kubeadm` is empty, kubeadm's ConfigMap.
 fn store_cluster(server: &Server, kubelet: &str, kubeadm: &str) {
     let client = server.client();
     let put = |key: &str, object: Value| {
@@ -35,7 +35,7 @@ fn store_cluster(server: &Server, kubelet: &str, kubeadm: &str) {
     }
 }
 
-/// The answer, and the exit code.
+/// Returns the JSON output and the exit code of `upgrade-check`.
 fn check(flags: &[&str]) -> (Value, i32) {
     let flags = [&["upgrade-check", "--output=json"], flags].concat();
     let output = lifeboat(&flags);
@@ -67,7 +67,7 @@ fn a_removed_member_that_an_old_restore_has_left_is_found_before_etcd_takes_it_b
     let (answer, code) = check(&here);
     assert_eq!((checks(&answer), code), (Vec::new(), 0), "{answer:#}");
 
-    // As `etcdctl` of etcd 3.4 does it.
+    // Restore with `etcdctl` 3.4, which leaves the old member in the database.
     let snapshot = first.snapshot("before.db", &[]);
     let restored = Prepared::new(&binaries);
     let output = Command::new(&binaries.etcdctl)
@@ -88,7 +88,7 @@ fn a_removed_member_that_an_old_restore_has_left_is_found_before_etcd_takes_it_b
         "{answer:#}"
     );
 
-    // A snapshot does not have what the members say.
+    // A bare snapshot lacks the member list that etcd reports.
     let (answer, code) = check(&["--from", text(&snapshot)]);
     assert_eq!((checks(&answer), code), (Vec::new(), 0), "{answer:#}");
     assert!(
@@ -102,7 +102,7 @@ fn a_removed_member_that_an_old_restore_has_left_is_found_before_etcd_takes_it_b
         .unwrap();
     assert_eq!(output.status.code(), Some(2), "{}", told(&output));
 
-    // It happens as it was foretold. Newer versions of etcd 3.5 repair the list.
+    // The upgrade behaves as predicted. Newer releases of etcd 3.5 repair the member list.
     restored.stop();
     restored.start_again(&next);
     let backups = dir.path().join("next");
@@ -115,7 +115,7 @@ fn a_removed_member_that_an_old_restore_has_left_is_found_before_etcd_takes_it_b
     assert_eq!(listed.lines().count(), 1 + foretold, "{listed}");
 }
 
-/// A backup with the files of a server of k3s.
+/// Takes a backup that includes a k3s server token. Returns the repository's path.
 fn back_up(server: &Server, dir: &Path, token: &str) -> String {
     let config = dir.join("k3s");
     std::fs::create_dir_all(config.join("server")).unwrap();
@@ -148,7 +148,7 @@ fn a_token_that_does_not_fit_the_backup_is_found_while_the_right_one_can_be_look
         (vec!["bootstrap-token"], 1),
         "{answer:#}"
     );
-    // What the next release removes is unknown, and that is not fine.
+    // For an unknown release, the output warns that removed features cannot be checked.
     let output = lifeboat(&["upgrade-check", "--to=1.99", "--backup-path", &backups]);
     assert!(
         told(&output).contains("features removed in Kubernetes 1.99"),
@@ -190,7 +190,7 @@ fn data_in_the_old_api_of_etcd_is_named_before_etcd_refuses_to_start_with_it() {
     old_api(&["set", "/network/config", "10.0.0.0/8"]);
     assert_eq!(found("with"), (true, true));
 
-    // Also where this API is off: then it is only in the snapshot of raft.
+    // With the v2 API disabled, the data exists only in the Raft snapshot.
     for value in 0..20_u8 {
         server.client().put(b"/registry/more", &[value]);
     }

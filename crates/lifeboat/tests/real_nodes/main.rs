@@ -1,4 +1,4 @@
-//! End-to-end tests on kubeadm nodes with real kubelets and containerd.
+//! Tests etcd-lifeboat end to end on kubeadm nodes with real kubelets and containerd.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,

@@ -1,6 +1,6 @@
-//! The program as it ships, in genuine kubeadm clusters: real kubelets, containerd, static pods, cgroups.
+//! Tests the operator in kubeadm clusters with real kubelets, containerd, static pods and cgroups.
 //!
-//! A cluster takes long to start, so each test is a story.
+//! Clusters are slow to start, so each test covers several scenarios.
 
 use crate::support::kubeadm::steps::{
     OTHER_POD, fill, leave_free, local_volume, memory_limit, newest_is_proven, operator_restarts,
@@ -32,7 +32,7 @@ fn three_nodes_keep_proven_backups_from_day_one_through_changes_and_faults() {
     let all = ["node1", "node2", "node3"];
     let said = nodes.install(&[]);
     nodes.step("kubectl apply");
-    // The namespace warns of everything that is not restricted. The operator itself is.
+    // The namespace warns about pods that violate the restricted profile, which the operator meets.
     assert!(!said.contains("would violate PodSecurity"), "{said}");
     wait_until("a proven backup on each node", || {
         all.iter()
@@ -54,7 +54,6 @@ fn three_nodes_keep_proven_backups_from_day_one_through_changes_and_faults() {
     assert!(status.status.success(), "{}", told(&status));
     println!("{}", told(&status));
 
-    // Edits.
     let two = r#","retentionPolicy":{"retentionNumber":{"maxNumberOfBackups":2}}"#;
     nodes.edit("@every 5s", two);
     for node in all {
@@ -76,7 +75,7 @@ fn three_nodes_keep_proven_backups_from_day_one_through_changes_and_faults() {
     let done = request(&nodes, "everywhere", "");
     assert_eq!(done.0, "BackupCompleted", "{done:?}");
     nodes.step("requested backups are there");
-    // A schedule of its own, in the same volume.
+    // A separate schedule that writes to the same volume.
     nodes.apply(
         "apiVersion: config.openshift.io/v1alpha1\nkind: Backup\nmetadata: {name: nightly}\nspec: {etcd: {schedule: '0 2 * * *', pvcName: backups-of-node2}}\n",
     );
@@ -96,7 +95,7 @@ fn three_nodes_keep_proven_backups_from_day_one_through_changes_and_faults() {
     });
     nodes.step("the CronJob's backup is there");
 
-    // To the machine of a person.
+    // Export to the user's machine.
     let dir = tempfile::TempDir::new().unwrap();
     let exported = nodes.lifeboat(&["export", "node3", "--to", text(dir.path())]);
     assert!(exported.status.success(), "{}", told(&exported));
@@ -105,7 +104,7 @@ fn three_nodes_keep_proven_backups_from_day_one_through_changes_and_faults() {
     assert!(verified.status.success(), "{}", told(&verified));
     nodes.step("exported");
 
-    // Another version, and back.
+    // Upgrade, then downgrade.
     for image in [OTHER_IMAGE, IMAGE] {
         let manifests = lifeboat(&["manifests", "--image", image]);
         nodes.apply(&told(&manifests));
@@ -116,7 +115,7 @@ fn three_nodes_keep_proven_backups_from_day_one_through_changes_and_faults() {
         nodes.wait_for_newer_backup(node);
     }
 
-    // The program is the first process of its container. It ends when it is asked to, and does not have to be killed.
+    // etcd-lifeboat runs as PID 1 in its container and must exit on SIGTERM.
     for name in ["operator", "etcd-backup-server"] {
         let mut places = nodes.cluster.nodes().iter();
         let found = places.find_map(|node| Some((node, node.containers_of(name).ok()?.pop()?)));
@@ -124,7 +123,8 @@ fn three_nodes_keep_proven_backups_from_day_one_through_changes_and_faults() {
         node.run_ok(&["kill", "-TERM", &asked.pid]).unwrap();
         let ended = wait_until(&format!("the end of {name}"), || {
             let pods = nodes.get(&["-n", NAMESPACE, "pods"])?;
-            // An operator that lost its lease ended before. That was another container.
+            // Match the container ID, because an operator that lost its lease may have exited
+            // earlier.
             let id = format!("containerd://{}", asked.id);
             let mut ended = pods["items"].as_array()?.iter().flat_map(|pod| {
                 let container = &pod["status"]["containerStatuses"][0];
@@ -136,9 +136,9 @@ fn three_nodes_keep_proven_backups_from_day_one_through_changes_and_faults() {
     }
     nodes.step("asked to end, operator and server ended by themselves");
 
-    // A member that is down is named, and the others go on.
+    // A member that is down is reported, and the other nodes continue.
     nodes.fault(Fault::Stop, "etcd/node3");
-    // Its API server has no etcd either. Until it is left out, others may meet it.
+    // That node's API server also loses etcd, and other nodes may reach it until it is excluded.
     let message = wait_until("that only this node is named", || {
         let message = nodes.wait_until_stale("node3", "");
         (!message.contains("node1: ") && !message.contains("node2: ")).then_some(message)
@@ -162,7 +162,7 @@ fn three_nodes_keep_proven_backups_from_day_one_through_changes_and_faults() {
     assert!(!before.is_empty());
     newest_is_proven(&nodes, "node3");
 
-    // A node that joins has backups without anyone's help.
+    // A new node gets backups without manual steps.
     let fourth = nodes.cluster.join().unwrap().name();
     nodes.step("a fourth node has joined");
     let message = nodes.wait_until_stale(&fourth, "ImagePull");
@@ -190,7 +190,8 @@ fn three_nodes_keep_proven_backups_from_day_one_through_changes_and_faults() {
             }
             Some(problem) => {
                 nodes.step(&nodes.wait_until_stale("node3", problem));
-                // Neither etcd nor the API server can be trusted with this clock, and its log says why.
+                // With this clock, the certificates of etcd and the API server are invalid, and the
+                // log says so.
                 let pod = nodes.server("node3").unwrap();
                 let name = pod["metadata"]["name"].as_str().unwrap();
                 for of in [
@@ -218,7 +219,7 @@ fn three_nodes_keep_proven_backups_from_day_one_through_changes_and_faults() {
     nodes.replace_server("node3");
     nodes.wait_until_well(4);
 
-    // Opted out.
+    // Opt out of backups.
     nodes.kubectl_ok(&["delete", "backup", "default"]);
     nodes.wait_until_no_server("node1");
     for node in all {
@@ -232,7 +233,6 @@ fn a_node_goes_on_with_its_backups_after_what_happens_to_its_services() {
     let Some(mut nodes) = Nodes::start(1, Filesystem::Ext4) else {
         return;
     };
-    // By the chart.
     let chart = concat!(
         env!("CARGO_MANIFEST_DIR"),
         "/../../deploy/helm/etcd-lifeboat"
@@ -248,10 +248,10 @@ fn a_node_goes_on_with_its_backups_after_what_happens_to_its_services() {
     nodes.step("installed by helm, and a first backup");
     nodes.edit("@every 2s", "");
     nodes.wait_for_newer_backup("node1");
-    // Enough that a run takes its time.
+    // Add enough data for a backup run to take a while.
     fill(&nodes, "node1", 100);
 
-    // etcd dies while it sends.
+    // Kill etcd while it streams a snapshot.
     for _ in 0..2 {
         wait_for_a_run(&nodes, "node1");
         nodes.fault(Fault::Restart, "etcd/node1");
@@ -260,7 +260,6 @@ fn a_node_goes_on_with_its_backups_after_what_happens_to_its_services() {
     newest_is_proven(&nodes, "node1");
     nodes.step("etcd was killed in mid-stream");
 
-    // The node's own services.
     for service in ["kubelet", "containerd"] {
         let before = restarts(&nodes, "node1");
         nodes.fault(Fault::Stop, &format!("{service}/node1"));
@@ -273,7 +272,6 @@ fn a_node_goes_on_with_its_backups_after_what_happens_to_its_services() {
         nodes.step(&format!("{service} was away, and backups went on"));
     }
 
-    // Certificates.
     let node = nodes.node("node1");
     let certificate = "/etc/kubernetes/pki/etcd/healthcheck-client.crt";
     let old = node.run_ok(&["cat", certificate]).unwrap();
@@ -288,8 +286,8 @@ fn a_node_goes_on_with_its_backups_after_what_happens_to_its_services() {
     nodes.wait_until_well(1);
     nodes.step("certificates were renewed");
 
-    // The API server is away. The operator that loses its lease ends once, and then waits in its process: the kubelet would let it wait
-    // for minutes.
+    // Stop the API server. The operator that loses its lease exits once and then waits in-process,
+    // because the kubelet's restart backoff would take minutes.
     let (before, known) = (settled_operator_restarts(&nodes), nodes.kept("node1"));
     stop_static_pod(&mut nodes, "kube-apiserver", "node1");
     for _ in 0..10 {
@@ -306,7 +304,7 @@ fn a_node_goes_on_with_its_backups_after_what_happens_to_its_services() {
         (operator_restarts(&nodes)? != before).then_some(())
     });
     nodes.wait_until_well(1);
-    // On a loaded machine the other one can lose it, too. Neither ends again and again.
+    // Under load, the other replica can also lose the lease. Neither may crash-loop.
     let restarts = wait_until("running operators", || operator_restarts(&nodes));
     let at_most_once = before
         .iter()
@@ -315,7 +313,7 @@ fn a_node_goes_on_with_its_backups_after_what_happens_to_its_services() {
     assert!(at_most_once, "{before:?} before, {restarts:?} now");
     nodes.step("the API server was away");
 
-    // The power goes in the middle of a run.
+    // Cut the power during a backup run.
     wait_for_a_run(&nodes, "node1");
     nodes.fault(Fault::Stop, "node/node1");
     nodes.fault(Fault::Start, "node/node1");
@@ -369,7 +367,7 @@ fn kubeadm_upgrades_the_cluster_while_backups_go_on() {
             node.write(&place, &bytes).unwrap();
             node.run_ok(&["chmod", "755", &place]).unwrap();
         }
-        // Nothing ends while kubeadm works but what it ends itself.
+        // Only the containers that kubeadm itself restarts should exit during the upgrade.
         let before = nodes.kept("node1");
         let restarts_before = restarts(&nodes, "node1").unwrap();
         node.run_ok(&[
@@ -432,7 +430,7 @@ fn while_a_kubelet_is_away_for_ten_minutes_backups_go_on_and_are_known() {
         }
     }
     nodes.step("ten minutes later, both nodes have made backups all the while");
-    // What counts is that its backups are there.
+    // The status is healthy as long as the node has recent backups.
     nodes.wait_until_well(2);
     let pods = nodes.kubectl_ok(&["-n", NAMESPACE, "get", "pods", "-o", "wide"]);
     println!("{pods}");
@@ -459,7 +457,7 @@ fn a_node_that_runs_short_gives_up_others_before_its_backup_server() {
     assert!(record["shares_pages_with"].is_string(), "{record}");
     nodes.step("backups share pages");
 
-    // Its limit is what the kernel enforces, and the kernel ends it before etcd.
+    // The kernel enforces the server's memory limit and would kill it before etcd.
     let score = |container: &str| -> i64 {
         let pid = nodes.node("node1").processes_of(container).unwrap();
         let file = format!("/proc/{}/oom_score", pid[0]);
@@ -473,7 +471,7 @@ fn a_node_that_runs_short_gives_up_others_before_its_backup_server() {
     assert!(server > etcd, "{server} {etcd}");
     assert_eq!(memory_limit(&nodes, "etcd-backup-server"), 128 << 20);
 
-    // A full disk: others are evicted, the server stays and says what is wrong.
+    // On a full disk, other pods are evicted, while the server stays and reports the problem.
     nodes.apply(OTHER_POD);
     wait_until("the other pod", || {
         let pod = nodes.get(&["pod", "other"])?;
@@ -511,7 +509,8 @@ fn a_node_that_runs_short_gives_up_others_before_its_backup_server() {
     nodes.wait_until_well(1);
     nodes.step("memory again, and backups");
 
-    // Cordoned, requested backups are made. Drained, also of the operator, the server goes on.
+    // Requested backups run on a cordoned node. The server survives a drain that evicts the
+    // operator.
     nodes.kubectl_ok(&["cordon", "node1"]);
     let done = request(&nodes, "while-cordoned", "");
     assert_eq!(done.0, "BackupCompleted", "{done:?}");

@@ -1,4 +1,5 @@
-//! The files of a release, on a genuine kubeadm node that pulls the image from a registry: a site without internet.
+//! Tests an air-gapped installation of a release on a kubeadm node that pulls from a local
+//! registry.
 
 use crate::support::kubeadm::{NAMESPACE, Nodes, wait_until};
 use crate::support::node::{text, told};
@@ -13,7 +14,7 @@ const REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 const PAGE: &str = "how-to/air-gapped.md";
 
-/// The commands of a page in blocks of this place, which is behind `sh` on their first line.
+/// Returns the commands of the page's blocks that are fenced with `sh PLACE`.
 fn commands(page: &str, place: &str) -> String {
     let text = std::fs::read_to_string(format!("{REPOSITORY}/docs/{page}")).unwrap();
     let blocks = text.split("```sh").skip(1).filter_map(|block| {
@@ -23,7 +24,7 @@ fn commands(page: &str, place: &str) -> String {
     blocks.collect()
 }
 
-/// A registry beside the node, the folder of a person who installs from it, and what that person has typed so far.
+/// A registry next to the node, and the working directory and shell setup of the installing user.
 struct Site<'n> {
     nodes: &'n Nodes,
     registry: Registry,
@@ -61,7 +62,7 @@ impl<'n> Site<'n> {
             typed: String::new(),
         };
         site.run(&typed);
-        // Only what later commands need of it.
+        // Keep only the directory change and the exports, which later commands need.
         let lines = typed.lines().map(str::trim_start);
         let exports = lines.filter(|line| line.starts_with("export "));
         site.typed = format!("cd etcd-lifeboat-{VERSION}\n");
@@ -83,7 +84,7 @@ impl<'n> Site<'n> {
         told(&output)
     }
 
-    /// Waits until the node has a new proven backup, and all pods run the image of this registry.
+    /// Waits for a new verified backup, and asserts that all pods run this registry's image.
     fn works(&self, how: &str) {
         self.nodes.edit("@every 10s", "");
         self.nodes.wait_for_newer_backup("node1");
@@ -129,7 +130,7 @@ fn a_release_is_installed_from_the_registry_of_a_site_without_internet() {
     let site = Site::new(&nodes, Users::Everyone, &archive);
     nodes.step("the image is in the registry");
 
-    // As Argo CD does it: all objects at once, and later again.
+    // Like Argo CD, apply all objects at once, and again later.
     let prepare = format!(
         "sed \"s|registry.example/etcd-lifeboat|$MIRROR/etcd-lifeboat|g\" etcd-lifeboat-{VERSION}.yaml > all.yaml"
     );

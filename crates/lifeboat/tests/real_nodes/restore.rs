@@ -1,6 +1,7 @@
-//! The worst nights of a genuine kubeadm cluster, and the commands of the page by which a person gets out of them.
+//! Tests disaster recovery on real kubeadm clusters by running the commands of the runbooks.
 //!
-//! A cluster takes long to start, so each test is a story. This file is long because all stories share the steps of a person at a node.
+//! Clusters are slow to start, so each test covers several scenarios. The tests are in one file
+//! because they share the helpers that act as an administrator on a node.
 
 use crate::support::kubeadm::{Nodes, REPOSITORY, wait_until};
 use crate::support::node::told;
@@ -20,7 +21,7 @@ const STATE: &str = "/etc/kubernetes/etcd-lifeboat";
 const AUDIT: &str = "/etc/kubernetes/audit";
 
 const PATH: &str = "export PATH=$PATH:/usr/local/bin";
-/// What a person's own shell has. The nodes of tests also name the administrator's kubeconfig, which a person has to do.
+/// Sets up an administrator's shell. Test nodes set `KUBECONFIG`, which real nodes do not.
 const SHELL: &str = "unset KUBECONFIG; export PATH=$PATH:/usr/local/bin";
 
 const RUNBOOKS: [&str; 5] = [
@@ -46,22 +47,21 @@ fn block(word: &str) -> String {
     blocks.pop_first().unwrap()
 }
 
-/// A person at a node, who runs a script.
 fn run(node: &RealNode, script: &str) -> Output {
     node.run(&["bash", "-euc", &format!("{PATH}\n{script}")])
 }
 
-/// Runs a block of the page. A person who is asked types the name of the node's member.
+/// Runs a runbook block, and answers its prompt with the name of the node's member.
 fn person(nodes: &Nodes, node: &str, word: &str) -> String {
     person_who_types(nodes, node, word, node)
 }
 
-/// After earlier restores, the command can ask first which data is meant, until it gets a number.
+/// After earlier restores, the command may first prompt for a source until it gets a number.
 fn restore_first_choice(nodes: &Nodes) -> String {
     person_who_types(nodes, "node1", "restore-alone", "node1 1 node1")
 }
 
-/// Each of the `answers` is a line.
+/// Runs a runbook block, and enters each word of `answers` as a line of input.
 fn person_who_types(nodes: &Nodes, node: &str, word: &str, answers: &str) -> String {
     let script = block(word);
     nodes.step(&format!("{node}: {}", script.replace('\n', "; ")));
@@ -69,7 +69,7 @@ fn person_who_types(nodes: &Nodes, node: &str, word: &str, answers: &str) -> Str
         .node(node)
         .write("/root/block.sh", format!("{SHELL}\n{script}\n").as_bytes())
         .unwrap();
-    // In a terminal.
+    // `script` provides a terminal.
     let terminal =
         format!("printf '%s\\n' {answers} | script -qec 'bash -eu /root/block.sh' /dev/null");
     let output = run(nodes.node(node), &terminal);
@@ -79,7 +79,7 @@ fn person_who_types(nodes: &Nodes, node: &str, word: &str, answers: &str) -> Str
     said
 }
 
-/// What the command says that must not be done. It changes nothing.
+/// Asserts that the command is refused and changes nothing, and returns its output.
 fn refused(nodes: &Nodes, node: &str, flags: &str) -> String {
     let before = files(nodes.node(node), &[MANIFESTS, STATE]);
     let output = run(
@@ -109,7 +109,7 @@ fn situation(nodes: &Nodes, node: &str) -> String {
         .to_string()
 }
 
-/// Whether the cluster has it. An API server that has just started may first answer with something else.
+/// Returns whether the ConfigMap exists. Retries, because a new API server may return other errors.
 fn config_map(nodes: &Nodes, name: &str) -> bool {
     wait_until(&format!("whether there is a config map {name}"), || {
         let output = nodes.kubectl(&["get", "configmap", name]);
@@ -127,8 +127,8 @@ fn create_config_map(nodes: &Nodes, name: &str) {
     });
 }
 
-/// From now on no server makes a backup of what is changed. One that was made after the deletion, while the servers end, has the deletion, too:
-/// after a restore from it, there would be no backups.
+/// Stops backups, so that later changes are in none. Also removes backups taken while the servers
+/// shut down: they contain the opt-out, so restoring one would disable backups.
 fn opt_out(nodes: &Nodes) {
     let before = nodes.kept("node1");
     let hold = format!("touch {REPOSITORY}/{}/hold", before[0]);
@@ -153,7 +153,7 @@ const COMPARED: [&str; 5] = [
     "persistentvolumes",
 ];
 
-/// Objects that nothing makes or removes by itself, as the API server lists them: resource, namespace, name.
+/// Lists the resource, namespace and name of objects that no controller creates or deletes.
 fn objects(nodes: &Nodes) -> BTreeSet<[String; 3]> {
     let mut found = BTreeSet::new();
     for resource in COMPARED {
@@ -168,7 +168,7 @@ fn objects(nodes: &Nodes) -> BTreeSet<[String; 3]> {
     found
 }
 
-/// The same of a file of changes.
+/// Like `objects`, but reads the entries of one kind from a restore's list of changes.
 fn changed(changes: &Value, change: &str) -> BTreeSet<[String; 3]> {
     let all = changes["changes"].as_array().unwrap().iter();
     let all = all.filter(|key| key["change"] == change);
@@ -187,12 +187,12 @@ fn resource_version(nodes: &Nodes, name: &str) -> i64 {
     version.unwrap().parse().unwrap()
 }
 
-/// How many run. `None` if that cannot be known now.
+/// Returns the number of the container's processes, or `None` if it is currently unknown.
 fn processes(node: &RealNode, container: &str) -> Option<usize> {
     node.processes_of(container).ok().map(|pids| pids.len())
 }
 
-/// From its next start on, the API server of a node that is stood down writes down who does what.
+/// Enables audit logging for the next start of a fenced node's API server.
 fn audit(nodes: &Nodes, node: &str) {
     let policy = "apiVersion: audit.k8s.io/v1\nkind: Policy\nomitStages: [RequestReceived]\nrules: [{level: Metadata}]\n";
     let node = nodes.node(node);
@@ -207,7 +207,7 @@ fn audit(nodes: &Nodes, node: &str) {
     assert!(edited.status.success(), "{}", told(&edited));
 }
 
-/// Everyone who has changed something since then.
+/// Returns the users that have made write requests according to the audit log.
 fn writers(nodes: &Nodes, node: &str) -> BTreeSet<String> {
     let log = run(nodes.node(node), &format!("cat {AUDIT}/audit.log"));
     let log = String::from_utf8_lossy(&log.stdout).into_owned();
@@ -220,7 +220,7 @@ fn writers(nodes: &Nodes, node: &str) -> BTreeSet<String> {
     users.collect()
 }
 
-/// A pod that no backup has.
+/// Starts a pod that is in no backup.
 fn start_phantom(nodes: &Nodes) {
     let image = format!("--image=registry.k8s.io/pause:{PAUSE}");
     let place =
@@ -284,7 +284,7 @@ fn a_cluster_of_one_node_that_lost_all_its_data_goes_on_from_its_newest_backup()
         (situation(&nodes, "node1") == "data-lost").then_some(())
     });
     person(&nodes, "node1", "stand-down");
-    // Nobody has to choose: the newest backup has no mistake.
+    // No choice is needed, because the newest backup is good.
     let next = diagnosis(&nodes, "node1")["next"].to_string();
     assert!(next.contains("cluster-restore --newest"), "{next}");
     // That would also restore the opt-out, which is in the change log.
@@ -317,7 +317,7 @@ fn a_cluster_that_lost_all_its_data_comes_back_from_one_backup_and_its_nodes_joi
         let said = person(&nodes, node, "diagnose");
         assert!(said.contains("No restore is needed"), "{said}");
     }
-    // With a quorum nothing is restored, and nothing joins.
+    // With quorum, restoring and joining are refused.
     let said = refused(&nodes, "node1", "latest --without node2,node3");
     assert!(said.contains("the cluster has quorum"), "{said}");
     assert!(refused(&nodes, "node1", "--join").contains("is healthy and has quorum"));
@@ -344,7 +344,7 @@ fn a_cluster_that_lost_all_its_data_comes_back_from_one_backup_and_its_nodes_joi
             && found["options"][0]["status"] == "verified",
         "{found}"
     );
-    // What is on its disk is newer than the backups, and comes back.
+    // The data on disk is newer than the backups, and is recovered.
     person(&nodes, "node1", "from-disk");
     person(&nodes, "node1", "newest");
     nodes.step("node1 serves what was on its disk");
@@ -385,7 +385,7 @@ fn a_cluster_that_lost_all_its_data_comes_back_from_one_backup_and_its_nodes_joi
         );
     }
     person(&nodes, "node1", "look");
-    // The server of the node reports what waits.
+    // The node's backup server reports the paused components.
     wait_until("that the pause is reported", || {
         let report = nodes.get(&["nodebackup", "node1"])?;
         let problem = report["status"]["problem"].as_str()?;
@@ -409,7 +409,7 @@ fn a_cluster_that_lost_all_its_data_comes_back_from_one_backup_and_its_nodes_joi
     });
     assert_eq!(situation(&nodes, "node1"), "healthy");
 
-    // A member of the old cluster comes back. It does not reach the new one, nor the other way round.
+    // The old cluster's members return. The old and new clusters must not communicate.
     for node in ["node2", "node3"] {
         nodes.fault(Fault::Start, &format!("node/{node}"));
     }
@@ -439,7 +439,7 @@ fn a_cluster_that_lost_all_its_data_comes_back_from_one_backup_and_its_nodes_joi
         "{members}"
     );
 
-    // A quorum is alive, and the member of one node is lost: never a restore.
+    // If one member is lost while the cluster has quorum, it must join instead of restoring.
     delete_data(&mut nodes, "node3");
     nodes.fault(Fault::Restart, "etcd/node3");
     wait_until("that node3 is lost", || {
@@ -463,7 +463,7 @@ fn a_cluster_whose_three_members_lost_all_data_is_back_in_minutes() {
     let all = ["node1", "node2", "node3"];
     nodes.install(&[]);
     nodes.wait_until_well(3);
-    // A backup at the next five minutes would have the next change, or the empty etcd.
+    // A backup on the five-minute schedule would capture the next change or the empty etcd.
     nodes.edit("@yearly", "");
     create_config_map(&nodes, "after-the-backup");
     for node in all {
@@ -533,7 +533,7 @@ fn a_restore_that_is_killed_at_any_step_goes_on_or_is_undone() {
         .node("node1")
         .run_ok(&["chmod", "755", "/usr/local/bin/etcd-lifeboat"])
         .unwrap();
-    // Nothing starts anything again meanwhile. What runs is ended by signals.
+    // Without the kubelet, nothing is restarted, and running components are stopped by signals.
     nodes.fault(Fault::Stop, "kubelet/node1");
     let said = refused(&nodes, "node1", "latest");
     assert!(said.contains("the cluster has quorum"), "{said}");
@@ -545,7 +545,8 @@ fn a_restore_that_is_killed_at_any_step_goes_on_or_is_undone() {
     let (mut steps, mut is_moved) = (0, false);
     loop {
         steps += 1;
-        // Sometimes the disk is full instead. That the changes cannot be written down then only gives a warning.
+        // Some steps fail with ENOSPC instead. After the data has been moved, a failure to write
+        // the list of changes would only be a warning.
         let (fault, code) = match steps % 4 {
             0 if !is_moved => (format!("LIFEBOAT_TEST_FAILS_AT_STEP={steps}:ENOSPC"), 1),
             _ => (format!("LIFEBOAT_TEST_KILLED_AT_STEP={steps}"), 134),
@@ -567,7 +568,8 @@ fn a_restore_that_is_killed_at_any_step_goes_on_or_is_undone() {
             _ => first,
         };
         let answer = told(&undone);
-        // The manifest of etcd is back, so it may have served, and the old member must not start again.
+        // etcd's manifest is back, so it may have served requests, and the old member must not
+        // restart.
         if ["is now fenced", "restarting the old etcd member"]
             .iter()
             .any(|told| answer.contains(told))
@@ -598,7 +600,7 @@ fn a_restore_that_is_killed_at_any_step_goes_on_or_is_undone() {
     nodes.cluster.wait_until_ready().unwrap();
     nodes.step("the whole control plane is back");
 
-    // The data is wrong, and the newest backup has it.
+    // The newest backup contains the bad data.
     opt_out(&nodes);
     create_config_map(&nodes, "after-the-backup");
     start_phantom(&nodes);
@@ -632,13 +634,13 @@ fn a_restore_that_is_killed_at_any_step_goes_on_or_is_undone() {
     wait_until("the end of the pod that the backup does not have", || {
         (processes(nodes.node("node1"), "phantom") == Some(0)).then_some(())
     });
-    // The state of the node says what waits.
+    // The diagnosis shows the pending step.
     let journal = run(
         nodes.node("node1"),
         "etcd-lifeboat cluster-restore --output json",
     );
     assert!(told(&journal).contains("\"next\": \"continue\""));
-    // It was the wrong one, and the old data comes back, as a new cluster.
+    // Roll back as if the backup was wrong. The old data returns as a new cluster.
     person(&nodes, "node1", "go-back");
     assert!(config_map(&nodes, "after-the-backup"));
     assert_eq!(objects(&nodes), before);
@@ -647,9 +649,9 @@ fn a_restore_that_is_killed_at_any_step_goes_on_or_is_undone() {
     nodes.cluster.wait_until_ready().unwrap();
     nodes.step("an older backup than the newest one is restored");
 
-    // Killed again, and now it goes on.
+    // Kill the restore again, and this time resume it.
     for step in [3, steps / 3, steps - 3] {
-        // The backup that is restored has it, and so a server that makes others.
+        // The restored backup contains `Backup/default`, so a server takes backups again.
         opt_out(&nodes);
         create_config_map(&nodes, "in-no-backup");
         person(&nodes, "node1", "stand-down");
@@ -671,7 +673,7 @@ fn a_restore_that_is_killed_at_any_step_goes_on_or_is_undone() {
             assert_eq!(processes(nodes.node("node1"), "etcd"), Some(0));
         }
         match situation(&nodes, "node1").as_str() {
-            // It was killed before the journal said what was begun.
+            // The restore was killed before the journal recorded it.
             "stood-down" => restore_first_choice(&nodes),
             _ => person(&nodes, "node1", "resume"),
         };
@@ -681,7 +683,7 @@ fn a_restore_that_is_killed_at_any_step_goes_on_or_is_undone() {
         nodes.step(&format!("killed before step {step}, and finished"));
     }
 
-    // Nothing is left but the backups, as on a new machine in the place of the old one.
+    // Only the backups remain, as on a replacement machine.
     let node = nodes.node("node1");
     let all = format!(
         "rm -rf {MANIFESTS}/* && sleep 10 && rm -rf /etc/kubernetes {DATA_DIR}/* /var/lib/kubelet/pki /var/lib/kubelet/*.yaml"

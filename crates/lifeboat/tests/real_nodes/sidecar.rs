@@ -1,4 +1,5 @@
-//! A backup server in the static pod of etcd, on a genuine kubeadm node: etcd and the API server answer throughout, whatever happens to it.
+//! Tests that etcd and the API server stay available whatever happens to a backup server that runs
+//! as a sidecar in etcd's static pod on a kubeadm node.
 
 use crate::support::kubeadm::steps::{newest_is_proven, squeeze_container};
 use crate::support::kubeadm::{NAMESPACE, Nodes, REPOSITORY, wait_until};
@@ -11,7 +12,7 @@ use test_support::real_nodes::Filesystem;
 
 const PROGRAM: &str = "/usr/bin/etcd-lifeboat";
 
-/// Asks etcd and the API server ten times a second, each in a loop of its own, and writes one line for each answer: who, and the exit code.
+/// Probes etcd and the API server ten times a second each, and logs each target and exit code.
 const PROBE: &str = r#"
 pki=/etc/kubernetes/pki
 probe() {
@@ -35,7 +36,7 @@ probe api --cacert $pki/ca.crt --cert /run/admin.certificate --key /run/admin.ke
 wait
 "#;
 
-/// Asks etcd and the API server until it is dropped.
+/// Probes etcd and the API server until it is dropped.
 struct Probes<'n> {
     nodes: &'n Nodes,
     child: Child,
@@ -56,7 +57,7 @@ impl<'n> Probes<'n> {
         Probes { nodes, child }
     }
 
-    /// Ends, and returns how many answers there were and how many failed.
+    /// Stops probing, and returns the total and failed probe counts.
     fn end(mut self) -> (usize, usize) {
         let node = self.nodes.node("node1");
         node.run_ok(&["rm", "/run/probe"]).unwrap();
@@ -85,7 +86,7 @@ fn container<'p>(pod: &'p Value, name: &str) -> Option<&'p Value> {
         .find(|container| container["name"] == name)
 }
 
-/// What must never change while only the backup server does: the pod, and since when etcd runs in it.
+/// Identifies etcd's pod and container, which must not change when only the backup server does.
 fn identity(nodes: &Nodes) -> String {
     let pod = wait_until("the pod of etcd", || {
         etcd(nodes).filter(|pod| container(pod, "etcd").is_some())
@@ -162,7 +163,7 @@ fn etcd_and_the_api_server_answer_whatever_happens_to_the_server_beside_etcd() {
     nodes.step("the container was added by a patch of kubeadm");
     let before = identity(&nodes);
 
-    // It goes first when memory runs out, though the pod is protected.
+    // The sidecar is killed first when memory runs out, although the pod is protected.
     let node = nodes.node("node1");
     let pid = node.processes_of("etcd-backup-server").unwrap().remove(0);
     let score = |pid: &str| {
@@ -215,7 +216,6 @@ fn etcd_and_the_api_server_answer_whatever_happens_to_the_server_beside_etcd() {
     ));
     assert_eq!(failed, 0);
 
-    // What can happen to it.
     let mut table = Vec::new();
     // The last one makes the kubelet wait for minutes before each start.
     for fault in [
@@ -271,7 +271,7 @@ fn etcd_and_the_api_server_answer_whatever_happens_to_the_server_beside_etcd() {
                 squeezer.wait().unwrap();
             }
             "hangs" => {
-                // The kubelet may wait for its next start.
+                // The kubelet may be delaying the container's restart.
                 wait_until("its process", || {
                     let pids = nodes.node("node1").processes_of("etcd-backup-server");
                     pids.ok().filter(|pids| !pids.is_empty())
@@ -302,7 +302,7 @@ fn etcd_and_the_api_server_answer_whatever_happens_to_the_server_beside_etcd() {
     nodes.wait_for_newer_backup("node1");
     nodes.wait_until_well(1);
 
-    // kubeadm keeps it, also at an upgrade.
+    // kubeadm keeps the sidecar across an upgrade.
     let version = nodes
         .node("node1")
         .run_ok(&["kubeadm", "version", "-o", "short"])
@@ -329,7 +329,7 @@ fn etcd_and_the_api_server_answer_whatever_happens_to_the_server_beside_etcd() {
     nodes.cluster.wait_until_ready_with(2).unwrap();
     nodes.wait_for_newer_backup("node1");
     nodes.step("kubeadm upgrade kept it");
-    // Its log is there for support.
+    // `gather` collects the sidecar's log.
     let to = tempfile::tempdir().unwrap();
     let gathered = nodes.lifeboat(&["gather", "--to", to.path().to_str().unwrap()]);
     assert!(gathered.status.success(), "{}", told(&gathered));
@@ -338,7 +338,8 @@ fn etcd_and_the_api_server_answer_whatever_happens_to_the_server_beside_etcd() {
     let log = std::fs::read_to_string(log).unwrap();
     assert!(log.contains("schedule="), "{log}");
 
-    // The power goes: it goes on, also before the API server answers. Its disk was only in memory, and is now one that stays.
+    // After a power failure, backups resume even before the API server responds. Move them from
+    // tmpfs to a persistent disk first.
     let moved = format!(
         "cp -a {REPOSITORY}/. /kept && umount -l {REPOSITORY} && cp -a /kept/. {REPOSITORY}/"
     );

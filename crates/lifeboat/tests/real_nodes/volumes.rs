@@ -1,4 +1,5 @@
-//! Volumes of nodes on genuine kubeadm nodes: by a real dynamic provisioner, and local disks; and the test plan of the proposal.
+//! Tests per-node volumes on kubeadm nodes, with a dynamic provisioner and with local disks. Also
+//! runs the test plan of the enhancement proposal.
 
 use crate::support::kubeadm::{IMAGE, NAMESPACE, Nodes, wait_until};
 use crate::support::node::{lifeboat, names, text, told};
@@ -13,7 +14,8 @@ const SHELL_IMAGE: &str = "registry.example/shell:test";
 /// Where the provisioner makes volumes on each node.
 const PROVISIONED: &str = "/opt/local-path";
 
-/// rancher/local-path-provisioner: `deploy/local-path-storage.yaml`. What makes a directory runs in a pod on the node.
+/// rancher/local-path-provisioner: `deploy/local-path-storage.yaml`. A helper pod on the node
+/// creates each directory.
 const PROVISIONER_MANIFESTS: &str = "
 apiVersion: v1
 kind: Namespace
@@ -110,7 +112,7 @@ fn install_provisioner(nodes: &Nodes) -> bool {
     true
 }
 
-/// The backups below a directory of a node, in the only directory that has any.
+/// Lists the backups in a directory of a node or, if it has none, in its subdirectories.
 fn below(nodes: &Nodes, node: &str, dir: &str) -> Vec<String> {
     let root = nodes.node(node).root().join(&dir[1..]);
     let own = names(&root, "backup");
@@ -121,14 +123,14 @@ fn below(nodes: &Nodes, node: &str, dir: &str) -> Vec<String> {
     dirs.flat_map(|dir| names(&dir.path(), "backup")).collect()
 }
 
-/// The commands of a page, at a place that the test runs.
+/// Returns the `sh volume` block with this number, starting at 1, from the how-to guide.
 fn commands_of_page(number: usize) -> String {
     let page = include_str!("../../../../docs/how-to/volumes.md");
     let block = page.split("```sh volume\n").nth(number).unwrap();
     block.split_once("```").unwrap().0.to_string()
 }
 
-/// Runs commands as a person would, with kubectl and the plugin.
+/// Runs shell commands with kubectl and the plugin in `PATH`.
 fn person(nodes: &Nodes, commands: &str) -> String {
     let dir = nodes.cluster.dir().join("bin");
     std::fs::create_dir_all(&dir).unwrap();
@@ -169,7 +171,6 @@ fn nodes_have_copies_on_volumes_of_a_provisioner_and_on_local_disks() {
     nodes.wait_until_well(2);
     nodes.step("both nodes have backups");
 
-    // By the commands of the page.
     println!("{}", person(&nodes, &commands_of_page(1)));
     for node in ["node1", "node2"] {
         wait_until("three copies", || {
@@ -188,7 +189,7 @@ fn nodes_have_copies_on_volumes_of_a_provisioner_and_on_local_disks() {
     let verified = lifeboat(&["verify", text(&newest)]);
     assert!(verified.status.success(), "{}", told(&verified));
 
-    // The pod of a volume is killed while it copies, and the disk of the backups goes on.
+    // Kill the volume's pod while it copies. Copying must continue.
     for _ in 0..3 {
         nodes.fault(Fault::Restart, "etcd-backup-volume/node1");
         let before = below(&nodes, "node1", PROVISIONED);
@@ -228,7 +229,8 @@ fn nodes_have_copies_on_volumes_of_a_provisioner_and_on_local_disks() {
         "{}",
         told(&refused)
     );
-    // With the taint of the page, Kubernetes removes the pod, so that the volume is free for another node.
+    // The documented taint makes Kubernetes remove the pod, which frees the volume for another
+    // node.
     let taint = |change: &str| {
         let taint = format!("node.kubernetes.io/out-of-service=nodeshutdown:NoExecute{change}");
         nodes.kubectl_ok(&["taint", "node", "node2", &taint]);
@@ -264,7 +266,7 @@ fn nodes_have_copies_on_volumes_of_a_provisioner_and_on_local_disks() {
             "what is there stays"
         );
     }
-    // The claims are a person's to delete: then the names are free for other volumes.
+    // The user must delete the claims, which frees their names for other volumes.
     nodes.kubectl_ok(&["-n", "etcd-lifeboat", "delete", "pvc", "--all"]);
     let disk = "mknod /dev/loop-control c 10 237
         for number in $(seq 0 63); do mknod /dev/loop$number b 7 $number; done
@@ -308,7 +310,7 @@ spec:
             (!below(&nodes, node, "/mnt/backups").is_empty()).then_some(())
         });
     }
-    // Full to the last byte by somebody else: it is reported, and the backups on the node's own disk go on.
+    // A volume that another process filled is reported, and backups to the node's disk continue.
     nodes
         .node("node1")
         .run_ok(&[
@@ -374,7 +376,7 @@ fn the_test_plan_of_the_proposal() {
         nodes.kubectl_ok(&deployment);
         wait_for_operator();
     };
-    // The gate is off from the first: the CRDs are there, and nothing is backed up.
+    // With the feature gate off from the start, the CRDs exist but nothing is backed up.
     let manifests = told(&lifeboat(&["manifests", "--image", IMAGE]));
     let off = "- operator\n        - --feature-gates=AutomatedEtcdBackup=false\n";
     let manifests_off = manifests.replacen("- operator\n", off, 1);
@@ -390,11 +392,11 @@ fn the_test_plan_of_the_proposal() {
     set_gate("true");
     nodes.apply("apiVersion: config.openshift.io/v1alpha1\nkind: Backup\nmetadata: {name: default}\nspec: {etcd: {}}\n");
     nodes.step("1. the gate is on, 2. the custom resource is there");
-    // 3. Backups are made.
+    // 3. Backups are taken.
     nodes.edit("@every 3s", "");
     nodes.wait_for_newer_backup("node1");
     nodes.step("3. backups are made");
-    // 4. Retention is held.
+    // 4. Retention is enforced.
     for number in [2usize, 5, 1] {
         let policy = format!(
             r#","retentionPolicy":{{"retentionType":"RetentionNumber","retentionNumber":{{"maxNumberOfBackups":{number}}}}}"#
@@ -411,7 +413,7 @@ fn the_test_plan_of_the_proposal() {
     }
     nodes.step("4. retention is held");
 
-    // Off and on again: nothing is lost, and nothing is made meanwhile.
+    // While the gate is off, backups are neither taken nor removed.
     set_gate("false");
     nodes.wait_until_no_server("node1");
     let kept = nodes.kept("node1");

@@ -1,4 +1,4 @@
-//! What the tests of an operated cluster share.
+//! Provides simulated clusters and helpers for tests that run the operator.
 
 use crate::support::node;
 use crate::support::node::{command, newest, told, wait_until};
@@ -13,20 +13,21 @@ use test_support::kubernetes::image::{Image, Images};
 use test_support::kubernetes::openshift::Flavour;
 
 pub(crate) const IMAGE: &str = "lifeboat.test/etcd-lifeboat";
-/// As the documentation has it.
 pub(crate) const DOCUMENTED_IMAGE: &str = "registry.example/etcd-lifeboat:0.1.0";
-/// As another version.
+/// An image that stands for another version.
 pub(crate) const OTHER_IMAGE: &str = "lifeboat.test/etcd-lifeboat:other";
 
-/// The program of another version; without one the same, which is another to the cluster.
+/// Returns the binary of another version, or else the current one, which the cluster still treats
+/// as a different image.
 pub(crate) fn other_program() -> PathBuf {
     let other = std::env::var_os("LIFEBOAT_TEST_OTHER_PROGRAM");
     other.map_or_else(|| env!("CARGO_BIN_EXE_etcd-lifeboat").into(), PathBuf::from)
 }
 
-/// Where the operator answers as installed.
+/// The operator's listen flag in the installed manifests.
 pub(crate) const METRICS: &str = "--listen=0.0.0.0:8080";
-/// Instead of it where nodes share one machine: they can't have a port each, and its disk may be nearly full.
+/// Replaces `METRICS` when nodes share a machine, where ports would collide and the disk may be
+/// nearly full.
 pub(crate) const SHARED_MACHINE: [&str; 4] = [
     "--listen=127.0.0.1:0",
     "--server-flag=--listen=127.0.0.1:0",
@@ -34,7 +35,7 @@ pub(crate) const SHARED_MACHINE: [&str; 4] = [
     "--backup-flag=--min-free=1",
 ];
 
-/// The manifests as they are, but for what nodes that share one machine can't have.
+/// Returns the manifests, adjusted for nodes that share a machine.
 pub(crate) fn manifests(image: &str, more: &[&str]) -> String {
     let text = told(&node::lifeboat(
         &[&["manifests", "--image", image][..], more].concat(),
@@ -46,7 +47,7 @@ pub(crate) fn manifests(image: &str, more: &[&str]) -> String {
     format!("{before}{flags}{after}")
 }
 
-/// A cluster in which everything but the operator itself is installed: tests start and end it themselves.
+/// Starts a cluster with everything installed except the operator, which tests run themselves.
 pub(crate) fn cluster(nodes: usize, openshift: Option<Flavour>) -> Option<Operated> {
     let flag: &[&str] = if openshift.is_some() {
         &["--openshift"]
@@ -56,10 +57,9 @@ pub(crate) fn cluster(nodes: usize, openshift: Option<Flavour>) -> Option<Operat
     Some(installed(bare_cluster(nodes, openshift)?, flag))
 }
 
-/// The cluster with everything but the operator itself.
+/// Installs everything except the operator, and switches to its service account.
 pub(crate) fn installed(mut cluster: Operated, flags: &[&str]) -> Operated {
     install_without_operator(&cluster, flags);
-    // With no more rights than it is installed with.
     cluster.kubeconfig = cluster.account_kubeconfig(cluster.namespace, "etcd-lifeboat-operator");
     cluster
 }
@@ -79,14 +79,14 @@ pub(crate) fn bare_cluster(nodes: usize, openshift: Option<Flavour>) -> Option<O
     cluster_of(nodes, openshift, &|image| image, &[])
 }
 
-/// The same, with a quota of etcd in MiB.
+/// Like `cluster`, with an etcd quota.
 pub(crate) fn small_cluster(nodes: usize, quota_mib: usize) -> Option<Operated> {
     let quota = format!("--quota-backend-bytes={}", quota_mib << 20);
     let cluster = cluster_of(nodes, None, &|image| image, &[quota])?;
     Some(installed(cluster, &[]))
 }
 
-/// The same, with a change of the images of this project.
+/// Like `bare_cluster`, but applies `change` to the etcd-lifeboat images.
 pub(crate) fn cluster_of_images(
     nodes: usize,
     openshift: Option<Flavour>,
@@ -136,10 +136,10 @@ fn cluster_of(
 /// A cluster with nodes that have the images.
 pub(crate) struct Operated {
     pub cluster: Cluster,
-    /// Whose rights the operator has that a test starts.
+    /// The kubeconfig for operators that a test starts.
     pub kubeconfig: PathBuf,
     pub namespace: &'static str,
-    /// An API server that has just started refuses what it does not know yet.
+    /// Tolerates denied requests, which an API server returns shortly after it starts.
     pub may_be_refused: bool,
 }
 
@@ -149,7 +149,7 @@ impl Drop for Operated {
             self.check_what_was_asked();
             return;
         }
-        // They are gone with it.
+        // Print the pod logs before they are deleted with the cluster.
         {
             let pods = get(self, &["-n", self.namespace, "pods"]).unwrap_or_default();
             for pod in pods["items"].as_array().into_iter().flatten() {
@@ -166,7 +166,8 @@ impl Drop for Operated {
 }
 
 impl Operated {
-    /// Nothing may have been refused for want of a right; what was used is written down for whoever looks at all tests.
+    /// Asserts that no request was denied, and records the permissions used for a check across all
+    /// tests.
     fn check_what_was_asked(&self) {
         let mut used = std::collections::BTreeSet::new();
         for account in [
@@ -226,7 +227,7 @@ impl Operator {
         Operator::start_as(|_| {}, cluster, identity, more)
     }
 
-    /// For a test that counts backups: each node makes one at once, and no second one when the clock comes to the next five minutes.
+    /// Starts an operator with a yearly schedule, so that each node takes exactly one backup.
     pub(crate) fn start_yearly(cluster: &Operated) -> Operator {
         let operator = Operator::start(cluster, "a", &["--controllers=*,-default-backup"]);
         wait_until("the kind", || get(cluster, &["backups"]));
@@ -260,7 +261,7 @@ impl Operator {
         wait_until(told, || self.log().contains(told).then_some(()));
     }
 
-    /// Asks the operator itself: the status and the body.
+    /// Sends a GET request to the operator. Returns the status and body.
     pub(crate) fn get(&self, path: &str) -> (u16, String) {
         self.wait_for("metrics on http://");
         let log = self.log();
@@ -281,7 +282,7 @@ impl Drop for Operator {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
-        // It is gone with its cluster.
+        // Print the log before it is deleted with the cluster.
         if std::thread::panicking() {
             println!("the operator's log:\n{}", self.log());
         }
@@ -304,7 +305,7 @@ pub(crate) fn get(cluster: &Cluster, object: &[&str]) -> Option<Value> {
     })
 }
 
-/// A condition: whether it holds, its reason and its message.
+/// Returns a condition's status, reason and message.
 pub(crate) fn condition(
     cluster: &Cluster,
     object: &[&str],
@@ -323,7 +324,7 @@ pub(crate) fn condition(
     ))
 }
 
-/// Whether a `Backup` could not be made into what it says, and the message.
+/// Returns whether reconciling a `Backup` failed, and the message.
 pub(crate) fn degraded(cluster: &Cluster, backup: &str) -> Option<(bool, String)> {
     let found = condition(
         cluster,
@@ -402,7 +403,7 @@ pub(crate) fn edit(cluster: &Operated, etcd: &str) {
     let _ = cluster.kubectl_ok(&["patch", "backup", "default", "--type=merge", "-p", &patch]);
 }
 
-/// Passes each connection to an address on to a server.
+/// Forwards TCP connections from `address` to the server at `url`.
 pub(crate) fn pass_on(address: &str, url: &str) {
     let server = url.strip_prefix("https://").unwrap().to_string();
     let listener = TcpListener::bind(address).unwrap();
@@ -422,7 +423,8 @@ pub(crate) fn pass_on(address: &str, url: &str) {
     });
 }
 
-/// Whether a condition says this. Where backups can share nothing there is no history, and then it says that, too.
+/// Returns whether `message` is `well`, ignoring the note that tiered retention is off, which
+/// appears when backups cannot share blocks.
 pub(crate) fn is_well(message: &str, well: &str) -> bool {
     message == well || message.starts_with(&format!("{well}; hourly and daily backups are not"))
 }

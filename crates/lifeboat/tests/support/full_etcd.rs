@@ -1,4 +1,4 @@
-//! An etcd that is full.
+//! Fills etcd up to its quota.
 
 use test_support::etcd_binaries::Binaries;
 use test_support::etcd_server::{Options, Prepared, Server};
@@ -6,7 +6,7 @@ use test_support::etcd_server::{Options, Prepared, Server};
 pub(crate) const MIB: usize = 1 << 20;
 pub(crate) const QUOTA_MIB: usize = 24;
 pub(crate) const VALUE: usize = 256 << 10;
-/// Few enough that they fit many times.
+/// Few enough keys that their live values use a small part of the quota.
 pub(crate) const KEYS: usize = 4;
 
 pub(crate) fn quota(mib: usize) -> Options {
@@ -27,7 +27,7 @@ pub(crate) fn fill_from(server: &Server, first: usize, keys: usize) -> usize {
     let mut number = first;
     while client.put_unless_full(&key(number % keys), &vec![number as u8; VALUE]) {
         number += 1;
-        // The quota knows only what is in the file. A fast machine would write far more.
+        // The quota counts only committed data, so a fast machine would otherwise write far more.
         if number.is_multiple_of(16) {
             client.write_batch();
         }
@@ -36,10 +36,10 @@ pub(crate) fn fill_from(server: &Server, first: usize, keys: usize) -> usize {
     number
 }
 
-/// Until the objects themselves do not fit any more.
+/// Fills etcd until the live objects alone exceed the quota.
 pub(crate) fn fill_with_objects(server: &Server) {
     let written = fill_from(server, 0, usize::MAX);
-    // Its file had free pages. Without them, there is room for more.
+    // Defragmenting releases free pages, which makes space for more objects.
     server.client().defragment();
     server.etcdctl_ok(&["alarm", "disarm"]);
     fill_from(server, written, usize::MAX);

@@ -1,4 +1,4 @@
-//! The commands of the documentation, in the shell of a person who reads it.
+//! Runs the documentation's commands in a shell like a reader's.
 
 use crate::support::cluster::{DOCUMENTED_IMAGE, METRICS, Operated, SHARED_MACHINE};
 use std::os::unix::fs::PermissionsExt;
@@ -13,7 +13,7 @@ pub(crate) fn page(name: &str) -> String {
     std::fs::read_to_string(format!("{REPOSITORY}/docs/{name}.md")).unwrap()
 }
 
-/// A fenced block of commands: what is behind `sh` on its first line, and the commands.
+/// A fenced shell block. `place` is the text after `sh` on its opening line.
 #[derive(Debug)]
 pub(crate) struct Block {
     pub(crate) place: String,
@@ -44,7 +44,7 @@ pub(crate) fn blocks(text: &str) -> Vec<Block> {
     blocks
 }
 
-/// A person's shell: the programs that the pages name, and a directory to work in.
+/// A user's shell, with a working directory and the programs that the documentation uses.
 pub(crate) struct Shell {
     dir: PathBuf,
     bin: PathBuf,
@@ -65,7 +65,7 @@ impl Shell {
             dir,
             bin,
         };
-        // Nodes that share one machine can't have a port each.
+        // Nodes that share a machine cannot all listen on the same port.
         let flags = SHARED_MACHINE
             .map(|flag| format!("\\1- {flag}"))
             .join("\\n");
@@ -89,7 +89,7 @@ impl Shell {
         binaries::require_tool(binaries::STREAMS)?;
         let etcdutl = require_usual()?.etcdutl?;
         std::os::unix::fs::symlink(etcdutl, shell.bin.join("etcdutl")).unwrap();
-        // Who is root already needs none.
+        // The tests already run as root.
         shell.program("sudo", "exec \"$@\"");
         Some(shell)
     }
@@ -120,7 +120,7 @@ impl Shell {
             .unwrap()
     }
 
-    /// On the node itself: its own directories, and no others in their place.
+    /// Runs commands in a mount namespace that has the node's directories instead of the host's.
     pub(crate) fn run_on(&self, root: &Path, commands: &str) -> Output {
         self.run_on_as(|_| {}, root, commands)
     }

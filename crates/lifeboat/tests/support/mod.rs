@@ -1,4 +1,4 @@
-//! Helpers that the test binaries share. Each binary uses only some of them.
+//! Provides the helpers that the test binaries share. Each binary uses only some of them.
 #![allow(dead_code)]
 
 pub(crate) mod cluster;

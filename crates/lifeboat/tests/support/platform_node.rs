@@ -1,4 +1,4 @@
-//! A node of a platform, with its files and its etcd.
+//! Simulates a platform's node, with its file layout and a real etcd.
 
 use super::node::{command, text};
 use std::path::{Path, PathBuf};
@@ -9,7 +9,8 @@ use test_support::etcd_server::{Options, Server};
 use test_support::node_trees::Kind;
 use test_support::private_network::PrivateNetwork;
 
-/// What a process in a pod of the operator has: it is root, but without capabilities it can read only what root can.
+/// `setpriv` flags that mimic the operator's pods: root without capabilities, so file permissions
+/// apply.
 const IN_POD: [&str; 7] = [
     "--reuid=0",
     "--regid=0",
@@ -41,7 +42,6 @@ impl Node {
         Node::start_with(kind, Vec::new())
     }
 
-    /// With these flags of etcd.
     pub(crate) fn start_with(kind: Kind, flags: Vec<String>) -> Option<Node> {
         let binaries = require_usual()?;
         let network = own_network()?;
@@ -65,7 +65,7 @@ impl Node {
         self.root().join(path.trim_start_matches('/'))
     }
 
-    /// Makes a backup, without a flag that says where etcd is.
+    /// Takes a backup, relying on etcd discovery.
     pub(crate) fn backup(&self, repository: &Path, more: &[&str]) -> Output {
         let flags = ["cluster-backup", "--min-free", "1", "--backup-dir"];
         self.lifeboat(&[&flags[..], &[text(repository)], more].concat())

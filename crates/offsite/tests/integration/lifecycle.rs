@@ -1,4 +1,4 @@
-//! Rules of a store that remove old copies, under years of copies.
+//! Tests the generated bucket lifecycle rules against years of simulated uploads.
 
 use jiff::{SignedDuration, Timestamp};
 use offsite::format::{Class, Keep, Marks};
@@ -7,7 +7,7 @@ use offsite::lifecycle::days;
 const DAY: SignedDuration = SignedDuration::from_hours(24);
 const UNITS: usize = 12;
 
-/// A pack, or nothing but the part of a database that it has.
+/// The class and lifetime of a simulated pack.
 #[derive(Clone, Copy)]
 struct Pack {
     class: Class,
@@ -15,7 +15,8 @@ struct Pack {
     expires: Timestamp,
 }
 
-/// How many copies of two years lose something before their time, if the store removes objects after so many days.
+/// Simulates two years of uploads every `hours`. Returns how many backups lose a pack early if the
+/// store deletes objects after `days`.
 fn broken(keep: Keep, hours: i64, days: impl Fn(Class) -> i64) -> usize {
     let mut now: Timestamp = "2026-11-01T00:30:00Z".parse().unwrap();
     let end = now + DAY * 800;
@@ -78,7 +79,7 @@ fn rules_by_the_time_of_a_class_alone_would_break_copies() {
 fn the_newest_copies_of_a_lost_cluster_stay_for_a_month_and_one_for_a_year() {
     let days = Class::ALL.map(|class| days(Keep::default(), class));
     assert_eq!(days, [Some(32), Some(32), Some(71), Some(466)]);
-    // Copies of former clusters are of the last class, whatever is kept.
+    // Backups of previous clusters use the last class, regardless of the retention setting.
     let keep = "h=3".parse().unwrap();
     let days = Class::ALL.map(|class| offsite::lifecycle::days(keep, class));
     assert_eq!(days, [Some(32), None, None, Some(404)]);

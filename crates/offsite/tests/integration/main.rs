@@ -1,4 +1,4 @@
-//! Integration tests of off-site backups, in memory and against real object stores.
+//! Tests off-site backups, in memory and against real object stores.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,

@@ -1,4 +1,4 @@
-//! The cleanup under many random histories of nodes that copy, crash, lose their state, and die.
+//! Tests pruning against random histories in which nodes upload, crash, lose their state and die.
 
 use jiff::{SignedDuration, Timestamp};
 use offsite::format::{Class, Holder, Keep, Key, Kind, LineageId, Marks, removable};
@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const UNITS: usize = 6;
 const DAY: SignedDuration = SignedDuration::from_hours(24);
 
-/// The same numbers each time, so that a failure can be repeated by its history.
+/// A deterministic generator, so that a failure can be reproduced from its history number.
 struct Random(u64);
 
 impl Random {
@@ -29,7 +29,7 @@ struct Node {
     newest: Option<(Timestamp, Key)>,
 }
 
-/// What is stored, and for a manifest the packs that it needs.
+/// The stored objects, each with the packs that it needs if it is a manifest.
 type Stored = BTreeMap<Key, BTreeSet<Key>>;
 
 impl Node {
@@ -55,7 +55,7 @@ impl Node {
         }
     }
 
-    /// As `copy` does it: what does not outlive the new copy is sent again.
+    /// Like the real upload, resends all data whose pack would expire before the new backup.
     fn copy(&mut self, now: Timestamp, keep: Keep, stored: &mut Stored, random: &mut Random) {
         let mut marks = self.marks.clone();
         let lifetime = keep.lifetime(now, &mut marks);
@@ -94,7 +94,7 @@ fn assert_whole(stored: &Stored, history: u64) {
     }
 }
 
-/// No clock was wrong, so a copy was made when its name says.
+/// Returns a backup's name, which is also its upload time because all clocks are correct.
 fn name(key: &Key) -> String {
     match &key.kind {
         Kind::Manifest { backup, .. } => backup.clone(),
@@ -112,7 +112,7 @@ fn a_cleanup_never_removes_what_a_copy_needs_and_frees_what_nobody_needs() {
         let mut now: Timestamp = "2026-11-01T00:00:00Z".parse().unwrap();
         let mut nodes = [Node::new(1), Node::new(2)];
         let mut stored = Stored::new();
-        // Some copy each few minutes, others each week.
+        // Upload intervals range from minutes to a week.
         let longest_pause = [30, 300, 3000, 10_000][random.below(4) as usize];
         for _ in 0..30 {
             now += SignedDuration::from_mins(random.below(longest_pause) as i64 + 1);
@@ -171,7 +171,7 @@ fn a_cleanup_never_removes_what_a_copy_needs_and_frees_what_nobody_needs() {
                 _ => node.copy(now, keep, &mut stored, &mut random),
             }
         }
-        // Years later, the last copy of each node is still whole, until somebody wants to forget it.
+        // Years later, each node's last backup is still intact, unless the user asks to remove it.
         let later = now + DAY * 3000;
         let keys: Vec<_> = stored.keys().cloned().collect();
         assert!(

@@ -1,5 +1,6 @@
-//! `cluster-restore` on machines with the real systemd and a real etcd, and with the files of platforms that cannot be had here. In the place
-//! of MicroShift's own process, a script starts etcd, in the same scope.
+//! Tests `cluster-restore` with real systemd and etcd, using the file layouts of platforms that the
+//! tests cannot run. In place of MicroShift's own process, a script starts etcd in the same systemd
+//! scope.
 
 use crate::support::node::told;
 use std::path::Path;
@@ -66,7 +67,7 @@ struct Edge {
     _programs: ScratchDir,
 }
 
-/// A machine that is switched off, with the programs.
+/// Creates a powered-off machine with the etcd and etcd-lifeboat binaries.
 fn machine() -> Option<(SystemdMachine, ScratchDir)> {
     let binaries = require_usual()?;
     let Some(network) = PrivateNetwork::create() else {
@@ -125,7 +126,7 @@ impl Edge {
         Some(edge)
     }
 
-    /// The files of another platform, and an etcd that a unit of this test starts.
+    /// Starts a machine with another platform's files and an etcd that a test unit runs.
     fn of_kind(kind: Kind) -> Option<Edge> {
         let (mut machine, programs) = machine()?;
         let dir = ScratchDir::create("lifeboat-pki-");
@@ -226,7 +227,7 @@ fn microshift_is_stopped_for_a_restore_and_serves_the_backup_afterwards() {
         return;
     };
     edge.put("before-the-backup");
-    // A volume is attached to a node that is lost, and one to a node that works.
+    // One volume is attached to a lost node, and one to a healthy node.
     for (name, node) in [("csi-1", "lost-node"), ("csi-2", "edge")] {
         edge.machine.write("/root/object", &attachment(node));
         let put = edge.etcdctl(&format!(
@@ -242,7 +243,7 @@ fn microshift_is_stopped_for_a_restore_and_serves_the_backup_afterwards() {
     let said = edge.refused("latest");
     assert!(said.contains("the cluster has quorum"), "{said}");
 
-    // The data is wrong: it is stood down, and does not start by itself.
+    // A fenced node does not start etcd, even after a reboot.
     edge.ok("etcd-lifeboat cluster-restore --yes --stand-down");
     edge.machine.lose_power();
     edge.machine.switch_on();
@@ -258,11 +259,11 @@ fn microshift_is_stopped_for_a_restore_and_serves_the_backup_afterwards() {
     );
     edge.is_version("4.18.3");
 
-    // A package brought it, and nobody uses it.
+    // An unused etcd unit, as installed by a package.
     let unused = "[Service]\nExecStart=/programs/etcd --data-dir=/var/lib/etcd\n";
     edge.machine
         .write("/etc/systemd/system/etcd.service", unused.as_bytes());
-    // Killed in the middle, and resumed.
+    // Kill the restore midway, then resume it.
     let killed = edge.machine.run(
         "LIFEBOAT_TEST_KILLED_AT_STEP=60 etcd-lifeboat cluster-restore --yes latest || exit $?",
     );
@@ -277,7 +278,7 @@ fn microshift_is_stopped_for_a_restore_and_serves_the_backup_afterwards() {
     edge.ok("systemctl is-active microshift microshift-etcd.scope");
     edge.ok("etcd-lifeboat cluster-restore");
 
-    // Back to what was there before.
+    // Undo the fencing.
     edge.ok("etcd-lifeboat cluster-restore --yes --stand-down");
     edge.ok("etcd-lifeboat cluster-restore --yes --rollback");
     edge.wait_until_healthy(&format!("{SIGNER}/ca.crt"), &client());
@@ -328,7 +329,8 @@ fn k3s_and_rke2_get_the_commands_for_their_own_reset_and_whether_the_token_fits(
             "raised={raised} && etcdutl snapshot status \"$raised\" -w json"
         ));
         assert!(status.contains("\"revision\":1000000"), "{status}");
-        // For a moment, the node first makes a backup of it. All printed commands up to the reset work.
+        // A point-in-time restore first creates a backup at that point. Run all printed commands up
+        // to the reset.
         let said = edge.refused("latest --to-revision 2");
         let commands = said.lines().map(str::trim);
         let wanted = ["install -d", "etcd-lifeboat restore", "cp ", "raised="];
@@ -351,7 +353,7 @@ fn k3s_and_rke2_get_the_commands_for_their_own_reset_and_whether_the_token_fits(
             said.contains("Cannot read the cluster token from"),
             "{said}"
         );
-        // The disk has more than the backup.
+        // The data on disk is newer than the backup.
         edge.ok("systemctl start its-etcd");
         edge.wait_until_healthy("/pki/ca.crt", "/pki/client");
         let put = edge.etcdctl_with("/pki/ca.crt", "/pki/client", "put newer x");
@@ -366,7 +368,7 @@ fn k3s_and_rke2_get_the_commands_for_their_own_reset_and_whether_the_token_fits(
         let said = edge.refused(name.trim());
         assert!(said.contains("--cluster-reset-restore-path="), "{said}");
         if kind == Kind::K3s {
-            // Nothing is left but the unit.
+            // Only the systemd unit remains.
             edge.ok(&format!("rm -rf {data_dir}/server"));
             let said = edge.refused("");
             assert!(said.contains("this node runs k3s"), "{said}");
@@ -387,7 +389,7 @@ fn openshift_gets_the_directory_that_its_script_takes_and_two_nodes_with_pacemak
     let name = edge.ok(&format!("ls {BACKUPS}"));
     let name = name.trim();
     let command = format!("cluster-restore.sh {BACKUPS}/{name}");
-    // With a quorum, the newest backup is as wrong as the data.
+    // With quorum, the newest backup has the same bad data as the cluster.
     let said = edge.refused("latest");
     assert!(
         said.contains("BACKUP-NAME") && !said.contains(&command),
@@ -398,7 +400,8 @@ fn openshift_gets_the_directory_that_its_script_takes_and_two_nodes_with_pacemak
     edge.ok("systemctl stop its-etcd");
     let said = edge.refused("latest");
     assert!(said.contains(&command), "{said}");
-    // The scripts of 4.18 to 4.20 wait for every container that has the name of our own server, which goes on.
+    // The scripts of 4.18 to 4.20 wait for all containers named `etcd-backup-server` to exit, but
+    // ours keeps running.
     let script = "#!/bin/bash\nnames=(\"etcd\" \"etcd-backup-server\")\nfor name in \"${names[@]}\"; do while [[ -n $(crictl ps $name) ]]; do sleep 1; done; done\necho ended $1\n";
     let crictl = "#!/bin/bash\n[[ $2 != etcd-backup-server ]] || echo runs\n";
     edge.machine.write("/root/script", script.as_bytes());
@@ -416,7 +419,7 @@ fn openshift_gets_the_directory_that_its_script_takes_and_two_nodes_with_pacemak
         .lines()
         .find(|line| line.contains("cluster-restore.sh"));
     assert!(of_script.unwrap().ends_with("/root/etcd-then"), "{said}");
-    // As after the first step.
+    // Simulate the state after the first step.
     edge.ok("mv /etc/kubernetes/manifests/etcd-pod.yaml /root/ && rm /usr/local/bin/*.sh");
     assert!(edge.refused("latest").contains(&command));
     edge.machine.write("/etc/corosync/corosync.conf", b"");

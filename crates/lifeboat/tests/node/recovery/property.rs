@@ -1,7 +1,8 @@
-//! A member crashes under load, its files are damaged at random, and the proposed command is run.
+//! Tests recovery with random corruption: a member crashes under load, its files are corrupted, and
+//! the proposed command is run.
 //!
 //! etcd must then serve exactly the state that the plan announced, unless the plan called it
-//! unverified, and that state must be at least as new as anything that the damage left intact.
+//! unverified. That state must be at least as new as anything that was left intact.
 
 use crate::recovery::advice::unknown_flag;
 use crate::recovery::damage;
@@ -97,8 +98,8 @@ impl Crash {
         })
     }
 
-    /// The newest revision that the undamaged files must yield. It follows from what was damaged,
-    /// not from any check of the product.
+    /// Returns the newest revision that the intact files must yield. It is derived from the
+    /// injected corruption, independently of etcd-lifeboat's checks.
     fn recoverable(&self, damage: &[Damage]) -> Option<i64> {
         let of = |path: PathBuf| damage.iter().filter(move |one| one.file.starts_with(&path));
         let database = match of(self.machine.path(DB)).next_back() {
@@ -121,7 +122,7 @@ impl Crash {
         let backups = self.backups.iter().filter(|(dir, _)| is_intact(dir));
         let rolled_forward = backups.map(|(_, revision)| {
             let end = Position::end_of(*revision);
-            // Something has to show that the change log continues the backup.
+            // Rolling forward requires a segment that overlaps the end of the backup.
             match segments.iter().any(|one| one.after < end && one.to >= end) {
                 true => known_to(&segments, *revision),
                 false => *revision,
@@ -228,7 +229,8 @@ fn run(seeds: Range<u64>, threads: usize) {
             let Some(crash) = Crash::prepare(number) else {
                 return;
             };
-            // Only now, because earlier versions do not write the change log on request.
+            // Install it after the crash, because earlier versions do not write the change log on
+            // request.
             crash.machine.install_other_program();
             let own = number * SEEDS_PER_CRASH..(number + 1) * SEEDS_PER_CRASH;
             for seed in own.filter(|seed| seeds.contains(seed)) {
@@ -270,7 +272,7 @@ fn many_seeds() {
     };
     let first = number("LIFEBOAT_TEST_FIRST_SEED").unwrap_or(0);
     let count = number("LIFEBOAT_TEST_SEEDS").unwrap_or(100);
-    // They wait for about half of the time.
+    // The threads are idle about half of the time.
     let threads = 2 * std::thread::available_parallelism().unwrap().get();
     run(first..first + count, threads);
 }

@@ -1,4 +1,5 @@
-//! `cluster-restore` where systemd runs etcd: three machines with the real systemd, each with its settings in another place.
+//! Tests `cluster-restore` on three machines where systemd runs etcd. Each machine stores its etcd
+//! settings in a different way.
 
 use crate::support::node::told;
 use serde_json::Value;
@@ -16,7 +17,7 @@ use test_support::systemd_machine::SystemdMachine;
 const NUMBERS: [usize; 3] = [1, 2, 3];
 const DATA_DIR: &str = "/var/lib/etcd";
 const LOG_DISK: &str = "/var/lib/etcd-log";
-/// etcd itself cannot begin its log in a directory that is a mount point.
+/// etcd cannot create its WAL in a directory that is itself a mount point.
 const WAL_DIR: &str = "/var/lib/etcd-log/wal";
 
 fn ip(number: usize) -> String {
@@ -53,7 +54,7 @@ fn settings(number: usize) -> Vec<(&'static str, String)> {
     ]
 }
 
-/// The unit of etcd, and the file with its settings.
+/// Writes etcd's unit and settings.
 fn install(machine: &SystemdMachine, number: usize) {
     let unit = |user: &str, more: &str, command: &str| {
         let unit = format!(
@@ -63,7 +64,7 @@ fn install(machine: &SystemdMachine, number: usize) {
     };
     let all = settings(number);
     match number {
-        // As kubespray has it.
+        // An environment file, as in Kubespray.
         1 => {
             let lines: String = all
                 .iter()
@@ -79,7 +80,7 @@ fn install(machine: &SystemdMachine, number: usize) {
                 "/programs/etcd",
             );
         }
-        // With a configuration file, a user of its own, and a log on another disk.
+        // A configuration file, a dedicated user, and the WAL on a separate disk.
         2 => {
             let mut text = format!("wal-dir: {WAL_DIR}\n");
             let mut security = [String::new(), String::new()];
@@ -268,8 +269,8 @@ impl Machines {
         got.stdout == b"value\n"
     }
 
-    /// Begins with an action on a node that is stood down, and resumes it. Each time it comes further before it is killed. Returns all that was
-    /// said.
+    /// Runs `action` on a fenced node, killing it at a later step each time and resuming until it
+    /// completes. Returns the combined output.
     fn killed_again_and_again(&self, number: usize, action: &str) -> String {
         let mut all = String::new();
         let mut step = 1;
@@ -330,11 +331,12 @@ fn an_etcd_of_systemd_is_restored_from_its_disk_joined_and_restored_from_a_backu
     let after = machines.ok(1, "find /etc -type f -exec sha256sum {} + | sort");
     assert_eq!(before, after, "nothing was changed");
 
-    // Two machines are gone. The disk of the third one has all.
+    // Two machines are lost. The third one's disk has all the data.
     machines.lose_power(2);
     machines.lose_power(3);
     assert_eq!(machines.situation(1), "quorum-lost");
-    // The old member only starts again if a person says that nothing was restored where nobody answers.
+    // The old member restarts only if the user confirms that the unreachable nodes were not
+    // restored.
     machines.ok(1, "etcd-lifeboat cluster-restore --yes --stand-down");
     let said = machines.refused(1, "--rollback");
     assert!(
@@ -348,7 +350,7 @@ fn an_etcd_of_systemd_is_restored_from_its_disk_joined_and_restored_from_a_backu
     assert_eq!(machines.situation(1), "quorum-lost");
     let said = machines.refused(1, "--from-this-disk --without m2");
     assert!(said.contains("could come back online: m3"), "{said}");
-    // Its power fails while nothing is in the place of the member.
+    // The power fails after the member directory has been moved aside.
     let said = machines.run(
         1,
         "LIFEBOAT_TEST_KILLED_AT_STEP=60 etcd-lifeboat cluster-restore --yes --from-this-disk --without m2,m3 || exit $?",
@@ -368,7 +370,7 @@ fn an_etcd_of_systemd_is_restored_from_its_disk_joined_and_restored_from_a_backu
     assert!(machines.put(1, "after-the-restore") > newest + 1_000_000);
     assert_eq!(machines.situation(1), "healthy");
 
-    // The old members come back, join with empty ones, and one of them loses its power meanwhile.
+    // The old nodes return, lose power while fenced, and join as empty members.
     for number in [2, 3] {
         machines.switch_on(number);
         machines.ok(number, "systemctl start --no-block etcd");
@@ -395,7 +397,7 @@ fn an_etcd_of_systemd_is_restored_from_its_disk_joined_and_restored_from_a_backu
         &format!("stat -c %U {DATA_DIR}/member {WAL_DIR}/*.wal | sort -u"),
     );
     assert_eq!(owner.trim(), "daemon");
-    // Their settings say so, and all members serve.
+    // Their initial cluster state is `existing`, and all members are healthy.
     for (number, file) in [
         (2, "/etc/etcd/etcd.conf.yml"),
         (3, "/etc/systemd/system/etcd.service"),
@@ -404,7 +406,7 @@ fn an_etcd_of_systemd_is_restored_from_its_disk_joined_and_restored_from_a_backu
     }
     assert_eq!(machines.situation(3), "healthy");
 
-    // The data is wrong: all are stood down, and an older backup is restored on another machine.
+    // Fence all nodes, and restore an older backup on another machine.
     machines.ok(
         1,
         "tar -C /var/lib -cf - etcd-auto-backup > /programs/backup.tar",
@@ -425,7 +427,7 @@ fn an_etcd_of_systemd_is_restored_from_its_disk_joined_and_restored_from_a_backu
     let restored = machines.put(2, "after-the-second-restore");
     assert!(restored > seen, "{seen}, then {restored}");
 
-    // It was the wrong backup: back to the data from before.
+    // Roll back, as if the wrong backup had been restored.
     let said = machines.refused(2, "--rollback");
     assert!(said.contains("--rollback --force"), "{said}");
     machines.ok(2, "etcd-lifeboat cluster-restore --yes --rollback --force");
@@ -443,7 +445,7 @@ fn an_etcd_of_systemd_is_restored_from_its_disk_joined_and_restored_from_a_backu
         "{said}"
     );
 
-    // All begin together from one backup.
+    // Restore all members together from one backup.
     machines.ok(
         1,
         "etcd-lifeboat cluster-backup --backup-dir /var/lib/etcd-auto-backup && tar -C /var/lib -cf - etcd-auto-backup > /programs/backup.tar",
@@ -464,7 +466,8 @@ fn an_etcd_of_systemd_is_restored_from_its_disk_joined_and_restored_from_a_backu
         plan.contains("to be restored from the same backup"),
         "{plan}"
     );
-    // The others do not come: it is given up, and must not begin in the same cluster again.
+    // The other members never start. After a rollback, this node must not start in the same cluster
+    // again.
     let alone = machines.run(
         1,
         &format!("timeout 12 {together} > /root/given-up 2>&1; tail -n 3 /root/given-up"),
@@ -523,7 +526,7 @@ fn an_etcd_of_systemd_is_restored_from_its_disk_joined_and_restored_from_a_backu
     let restored = machines.put(3, "after-all-were-restored");
     assert!(restored > seen, "{seen}, then {restored}");
 
-    // etcd asks for a user.
+    // Enable etcd authentication.
     for command in [
         "user add root:secret",
         "user grant-role root root",
@@ -586,7 +589,7 @@ fn a_cluster_goes_back_to_a_moment_after_its_only_backup() {
     let far = format!("latest --to-revision {} --without m2,m3", seen + 1);
     let said = machines.refused(1, &far);
     assert!(said.contains(&format!("--at-revision {seen}")), "{said}");
-    // As the page has it.
+    // Run the command from the runbook.
     let page = include_str!("../../../../../docs/runbooks/roll-back.md");
     let (_, block) = page.split_once("```sh moment-plan\n").unwrap();
     let (command, _) = block.split_once('\n').unwrap();

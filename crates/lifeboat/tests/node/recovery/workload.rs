@@ -1,4 +1,4 @@
-//! Random writes, and the state of the cluster after each of them.
+//! Generates random writes and records the cluster's state after each one.
 
 use crate::recovery::machine::State;
 use std::collections::BTreeMap;
@@ -24,7 +24,7 @@ impl Random {
     }
 }
 
-/// What the value of a put starts with, so that its entry can be found in the WAL.
+/// Returns the prefix of a put's value, which locates its entry in the WAL.
 pub(crate) fn marker(revision: i64) -> String {
     format!("<revision {revision}>")
 }
@@ -38,7 +38,7 @@ pub(crate) struct Workload {
 }
 
 impl Workload {
-    /// For an empty etcd.
+    /// Requires an empty etcd.
     pub(crate) fn new(client: Client) -> Self {
         Workload {
             client,
@@ -56,7 +56,6 @@ impl Workload {
         &self.states[&self.revision()]
     }
 
-    /// Makes this many revisions.
     pub(crate) fn write(&mut self, revisions: u64, random: &mut Random) {
         for _ in 0..revisions {
             let revision = self.revision() + 1;

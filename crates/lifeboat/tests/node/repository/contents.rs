@@ -1,4 +1,4 @@
-//! What is in a repository: what counts as a backup, what is kept, and what is done with a backup later.
+//! Tests which entries of a repository count as backups, and how they are held, pruned and listed.
 
 use crate::support::node;
 use crate::support::node::{
@@ -48,7 +48,7 @@ fn an_archive_that_is_not_whole_costs_no_backup_and_is_reported() {
     let config = dir.path().join("config");
     std::fs::create_dir_all(config.join("tmp/etcd-backup")).unwrap();
     std::fs::write(config.join("ca.key"), "secret").unwrap();
-    // kubeadm leaves copies of etcd's data there, and somebody else a large file.
+    // kubeadm leaves copies of etcd's data there, and a user may leave a large file.
     for (name, mib) in [("tmp/etcd-backup/db", 200), ("snapshot.db", 9)] {
         let file = std::fs::File::create(config.join(name)).unwrap();
         file.set_len(mib << 20).unwrap();
@@ -112,7 +112,7 @@ fn a_backup_that_somebody_holds_is_kept_until_it_is_released() {
         lifeboat(&[&["prune-backups"][..], &path, &keep].concat())
     };
     assert!(hold(&[&all[3]]).status.success());
-    // Twice is as good as once.
+    // Holding is idempotent.
     assert!(hold(&[&all[3]]).status.success());
     assert!(prune().status.success());
     assert_eq!(
@@ -126,7 +126,7 @@ fn a_backup_that_somebody_holds_is_kept_until_it_is_released() {
     );
     let table = told(&lifeboat(&["list", "--backup-path", text(&repository)]));
     assert_eq!(table.matches(" held").count(), 1, "{table}");
-    // What a crash has hidden comes back if it is held.
+    // A held backup whose removal was interrupted by a crash is reinstated.
     std::fs::rename(
         repository.join(&all[3]),
         repository.join(format!(".removing-{}", all[3])),
@@ -163,7 +163,8 @@ fn a_rebuilt_cluster_never_removes_the_only_backup_of_the_lost_one() {
     };
     back_up(&server, b"lost", 5);
     let lost = names(&repository, "backup").remove(0);
-    // The same flags make the same ids again, and the first backup has a higher revision.
+    // The same flags produce the same IDs, and the new cluster's first backup has a higher
+    // revision.
     server.stop();
     std::fs::remove_dir_all(server.data_dir()).unwrap();
     server.start_again(&binaries);
@@ -257,9 +258,9 @@ fn what_is_not_ours_is_listed_as_foreign_and_never_touched() {
         assert!(backup_once(&server, &repository, &[]).status.success());
     }
     let newest = names(&repository, "backup").remove(0);
-    // A copy under another name, a directory with a name like ours, a file, and a damaged record.
+    // Add a directory named like a backup, foreign entries, and corrupt metadata.
     std::fs::create_dir(repository.join("2020-01-01_000000")).unwrap();
-    // Nobody will ever write into it, and nobody may wait for that.
+    // A FIFO without a writer must not block any command.
     let pipe = repository.join("2020-01-01_000000/backup.json");
     Command::new("mkfifo").arg(pipe).status().unwrap();
     std::fs::create_dir(repository.join("mine")).unwrap();
@@ -268,7 +269,7 @@ fn what_is_not_ours_is_listed_as_foreign_and_never_touched() {
     std::fs::write(repository.join(&newest).join("backup.json"), "{").unwrap();
     let foreign = ["notes.txt", "mine"];
     assert_eq!(names(&repository, "foreign"), foreign);
-    // What was a backup of ours is said to be one, and is not removed either.
+    // Unreadable backups are distinguished from foreign entries, and are not removed either.
     let unreadable = [&newest, "2020-01-01_000000"];
     assert_eq!(names(&repository, "unreadable"), unreadable);
     let output = lifeboat(&[
@@ -323,7 +324,7 @@ fn a_directory_that_others_can_read_keeps_its_mode_and_is_told() {
         told(&output)
     );
     assert_eq!(mode(&open), "755");
-    // An empty one, as the kubelet makes it, is for backups alone.
+    // An empty directory, such as the kubelet creates, is assumed to be only for backups.
     let empty = dir.path().join("empty");
     std::fs::create_dir(&empty).unwrap();
     Command::new("chmod")
@@ -361,7 +362,7 @@ fn a_second_etcd_of_a_node_has_a_repository_of_its_own_and_is_not_taken_for_anot
         }
     }
     assert_eq!(names(&events, "backup").len(), 2);
-    // It is listed with the other one, and is not foreign there.
+    // The nested repository is listed with the main one, not as a foreign entry.
     let etcds: Vec<_> = list(&main)
         .iter()
         .map(|line| line["etcd"].as_str().map(String::from))
@@ -381,7 +382,7 @@ fn backups_that_a_restart_of_the_machine_would_lose_are_reported(
     let Some(binaries) = require_usual() else {
         return;
     };
-    // Not in the folder for temporary files, which can be in memory itself.
+    // Avoid the default temporary directory, which may itself be in memory.
     let dir = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let Some(memory) = SmallDisk::mount(dir.path(), 64) else {
         return;

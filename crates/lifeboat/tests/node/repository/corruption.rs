@@ -1,4 +1,4 @@
-//! What each command says and does about a backup that is damaged, for each place that can be and each way.
+//! Tests how each command handles a corrupt backup, for each location and kind of corruption.
 
 use crate::support::node;
 use crate::support::node::{backup_once, lifeboat, list, names, text, told};
@@ -10,9 +10,12 @@ use tempfile::TempDir;
 use test_support::etcd_binaries::require_usual;
 use test_support::etcd_server::Server;
 
-/// For each place and damage: what `list` shows; whether `verify` calls it whole, and if not, which check fails first;
-/// what `prune-backups` to the newest two removes, of the oldest, the damaged and the newest; what the next
-/// run does, and what is left of the two whole ones then.
+/// The expected results when the second of three backups is corrupt:
+///
+/// - `list`: the kind of entry that is shown.
+/// - `verify`: the first check that fails, if any.
+/// - `prune`: the backup that pruning to the newest two removes.
+/// - `next run`: the result of the next backup run, and which of the two intact backups remain.
 const OUTCOMES: &str = "\
 place           damage     list     verify                       prune    next run
 snapshot header flip       backup   trailer                      oldest   backup, newest whole
@@ -82,7 +85,7 @@ const PLACES: [&str; 10] = [
 ];
 const DAMAGES: [&str; 5] = ["flip", "truncate", "zero", "delete", "duplicate"];
 
-/// Three backups of one member, never changed: each test takes a copy.
+/// Three backups of one member. Tests modify only copies of them.
 struct Stage {
     server: Server,
     dir: TempDir,
@@ -96,7 +99,7 @@ impl Stage {
         for number in 0..400u32 {
             client.put(format!("/registry/pods/{number}").as_bytes(), &[7; 500]);
         }
-        // So that no page is left that is free, and still looks like one of a tree.
+        // Removes free pages, which could be mistaken for tree pages.
         client.defragment();
         let dir = TempDir::new().unwrap();
         let config = dir.path().join("config");
@@ -127,7 +130,7 @@ impl Stage {
         ])
     }
 
-    /// A copy of the repository, and its backups, newest first.
+    /// Copies the repository. Returns its path and its backups, newest first.
     fn copy(&self, name: &str) -> (PathBuf, Vec<String>) {
         let copy = self.dir.path().join(name);
         let status = Command::new("cp")
@@ -141,13 +144,13 @@ impl Stage {
     }
 }
 
-/// The file that a place is in, and where in it; nothing for the whole backup.
+/// Returns the file and byte range of `place`, or `None` for the backup directory itself.
 fn find(place: &str, backup: &Path, name: &str) -> Option<(PathBuf, Range<usize>)> {
     let snapshot = backup.join(format!("snapshot_{name}.db"));
     let bytes = std::fs::read(&snapshot).unwrap();
     let page_with = |flags: u16| {
         let pages = 2..bytes.len() / PAGE;
-        // The last one, which records are in.
+        // Use the last such page, which holds MVCC records.
         let page = pages.rev().find(|page| {
             let at = page * PAGE;
             let own_id = u64::from_le_bytes(bytes[at..at + 8].try_into().unwrap());
@@ -178,13 +181,13 @@ fn find(place: &str, backup: &Path, name: &str) -> Option<(PathBuf, Range<usize>
     Some((snapshot, range))
 }
 
-/// Does it, and says where the backup is then.
+/// Corrupts the backup and returns its path, which may have changed.
 fn damage(repository: &Path, name: &str, place: &str, damage: &str) -> PathBuf {
     let backup = repository.join(name);
     let Some((file, range)) = find(place, &backup, name) else {
         let other = |name: &str| repository.join(name);
         let renamed = match damage {
-            // Another time than the files in it say.
+            // The directory's timestamp differs from that of its files.
             "flip" => other(&name.replacen('2', "3", 1)),
             "truncate" => other(&name[..name.len() - 1]),
             "zero" => other("0000-00-00_000000"),
@@ -206,7 +209,7 @@ fn damage(repository: &Path, name: &str, place: &str, damage: &str) -> PathBuf {
     let mut bytes = std::fs::read(&file).unwrap();
     let part = bytes[range.clone()].to_vec();
     match damage {
-        // In the middle of a record is a name or a number, and what comes of it is another test's.
+        // A flip in the middle would change a name or number, which another test covers.
         "flip" if place == "record" => bytes[0] ^= 4,
         "flip" => bytes[range.start + part.len() / 2] ^= 4,
         "truncate" => bytes.truncate(range.start + part.len() / 2),
@@ -222,7 +225,7 @@ fn damage(repository: &Path, name: &str, place: &str, damage: &str) -> PathBuf {
     backup
 }
 
-/// What becomes of one damage, as a line of the table.
+/// Returns the row of `OUTCOMES` for one corruption.
 fn outcome(stage: &Stage, place: &str, how: &str) -> String {
     let (repository, backups) = stage.copy(&format!("{place} {how}"));
     let [newest, middle, oldest] = &backups[..] else {
@@ -248,7 +251,7 @@ fn outcome(stage: &Stage, place: &str, how: &str) -> String {
                 .map(|check| check["name"].as_str().unwrap())
                 .collect();
             assert_eq!(report["ok"], failed.is_empty());
-            // Which of the later checks fail, too, depends on what a page happens to hold.
+            // Whether later checks also fail depends on the page's contents.
             failed.first().map_or("whole", |name| *name).to_string()
         }
         Err(_) => {
@@ -330,7 +333,6 @@ fn a_damaged_backup_is_told_by_each_command_and_costs_no_other_backup() {
         return;
     };
     let mut table = OUTCOMES.lines().next().unwrap().to_string() + "\n";
-    // Two processors, two halves.
     let halves: Vec<String> = std::thread::scope(|scope| {
         let stage = &stage;
         let threads: Vec<_> = PLACES
@@ -353,7 +355,7 @@ fn a_damaged_backup_is_told_by_each_command_and_costs_no_other_backup() {
     });
     table.extend(halves);
     assert_eq!(table, OUTCOMES, "\n{table}");
-    // What was made for the damages to be in has not changed meanwhile.
+    // The original repository is unchanged.
     for name in names(&stage.dir.path().join("whole"), "backup") {
         let backup = stage.dir.path().join("whole").join(name);
         assert!(lifeboat(&["verify", text(&backup)]).status.success());
@@ -394,10 +396,10 @@ fn a_record_that_says_something_else_than_the_snapshot_is_told() {
 
 /// The newest change of a backup is compared with the next one.
 const NEWEST_VALUE: &[u8] = b"the value of the newest change";
-/// Both first pages have it.
+/// Occurs in both meta pages.
 const BOLT_MAGIC: &[u8] = &0xED0C_DAEDu32.to_le_bytes();
 
-/// Makes a backup, and damages these bytes of it. Returns its name.
+/// Takes a backup, corrupts `bytes` in it, and returns its name.
 fn with_damaged(stage: &Stage, repository: &Path, bytes: &[u8]) -> String {
     stage.server.client().put(b"newest", NEWEST_VALUE);
     assert!(stage.run(repository).status.success());
@@ -416,7 +418,7 @@ fn the_last_backup_of_a_lost_cluster_stays_although_a_byte_of_it_is_damaged() {
     stage.server.stop();
     std::fs::remove_dir_all(stage.server.data_dir()).unwrap();
     stage.server.start_again(&require_usual().unwrap());
-    // It has passed the old revision, so only its data shows that it is another one.
+    // Pass the old revision, so that only the data reveals a new incarnation.
     let client = stage.server.client();
     for number in 0..410u32 {
         client.put(&number.to_be_bytes(), b"");

@@ -1,4 +1,4 @@
-//! Tests of the backup directory.
+//! Tests the backup directory: its contents, and the handling of corrupt backups.
 
 mod contents;
 mod corruption;

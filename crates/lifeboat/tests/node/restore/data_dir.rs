@@ -1,4 +1,4 @@
-//! What `restore` makes: data directories that real etcd servers start from, and that are those of `etcdutl`.
+//! Tests that `restore` creates data directories that etcd starts from and that match `etcdutl`'s.
 
 use crate::support::node::restore::{hash_kv, refused, restored, revision, start_restored};
 use crate::support::node::{backup_once, fill, lifeboat, names, text, told};
@@ -13,7 +13,7 @@ use test_support::etcd_binaries::{Version, find, require, require_dump_logs, req
 use test_support::etcd_client::Change;
 use test_support::etcd_server::{Prepared, Server};
 
-/// Everything that a database can have.
+/// Writes keys, deletions, a large value, a lease, a user and a role.
 fn fill_with_everything(server: &Server) {
     fill(server, 1);
     let client = server.client();
@@ -75,7 +75,7 @@ fn etcd_starts_from_what_is_restored_and_lives_on(
             "{}",
             told(&output)
         );
-        // A watch that goes on where it was hears that it must read everything again.
+        // A resumed watch learns that it must list everything again.
         let output = server.etcdctl(&["watch", "big", "--rev", &old]);
         assert!(
             told(&output).contains("has been compacted"),
@@ -107,7 +107,7 @@ fn etcd_starts_from_what_is_restored_and_lives_on(
     gains_a_learner(&server);
 }
 
-/// The buckets of a database, by bbolt's own reading of them in `etcdutl`'s result and in ours.
+/// Reads a database's buckets, to compare `etcdutl`'s result with ours.
 fn buckets(db: &Path) -> BTreeMap<String, BTreeMap<Vec<u8>, Vec<u8>>> {
     use etcd_file::bolt::{Bolt, Rewrite};
     let file = std::fs::read(db).unwrap();
@@ -131,7 +131,7 @@ fn buckets(db: &Path) -> BTreeMap<String, BTreeMap<Vec<u8>, Vec<u8>>> {
     .collect()
 }
 
-/// The records of a log.
+/// Reads the records of a WAL.
 fn records(wal_dir: &Path) -> Vec<String> {
     use etcd_file::raft::{Segment, WalWriter, read_wal};
     let bytes = std::fs::read(wal_dir.join(WalWriter::FILE)).unwrap();
@@ -141,7 +141,7 @@ fn records(wal_dir: &Path) -> Vec<String> {
         bytes: &bytes,
     };
     let end = read_wal(&[segment], &mut |record| {
-        // From 3.7 on, etcd leaves out the id of a change, which is 0.
+        // etcd 3.7 and later omit the ID of a configuration change, which is 0.
         let record = format!("{record:?}").replace("data: [8, 0, ", "data: [");
         records.push(record);
         Ok(())
@@ -206,11 +206,11 @@ fn the_data_directory_is_that_of_etcdutl(
     let first = &records(&ours.join("member/wal"))[0];
     let number = u64::from_str_radix(member_id, 16).unwrap();
     assert!(first.contains(&format!("member_id: {number}")), "{first}");
-    // The snapshot of raft has the same name, and what raft reads from it is the same.
+    // The Raft snapshot has the same name and metadata.
     let snap = format!("member/snap/0000000000000001-{members:016x}.snap");
     let metadata = |dir: &Path| {
         let file = std::fs::read(dir.join(&snap)).unwrap();
-        // Its last field, after the old store: the voters, the index and the term.
+        // The last field, after the v2 store, holds the voters, the index and the term.
         file[file.len() - 2 - 4 - 2 - members * 10..].to_vec()
     };
     let (mine, their) = (metadata(&ours), metadata(&theirs));
@@ -235,7 +235,7 @@ fn the_data_directory_is_that_of_etcdutl(
             let text = String::from_utf8(output.stdout).unwrap();
             assert!(text.contains(wanted), "{text}");
             assert_eq!(text.matches("HardState").count(), flags.len(), "{text}");
-            // From 3.7 on, etcd leaves out the id of a change, which is 0.
+            // etcd 3.7 and later omit the ID of a configuration change, which is 0.
             text.replace(r#"Data:"\010\000"#, r#"Data:""#)
         };
         let dumped = dump(&ours);
@@ -304,7 +304,7 @@ fn three_members_from_one_snapshot_are_one_cluster_and_another_restore_is_not() 
         assert!(said.contains("--restore-id does not match"), "{said}");
         assert!(!data_dir.exists());
     }
-    // On another node `auto` could decide otherwise.
+    // `auto` could choose a different revision on another node.
     let flags = [
         text(&snapshot),
         "--data-dir",
@@ -341,7 +341,7 @@ fn a_restore_of_a_backup_is_proven_by_its_blocks_and_never_lets_revisions_fall()
         names(&repository, "backup").remove(0)
     };
     let mut highest = revision(&server);
-    // Each round restores and goes on; the last one goes back to the oldest backup.
+    // Each round restores, writes and takes a backup. The last one restores the oldest backup.
     for source in ["latest", "latest", &old] {
         let flags = [&at[..], &["--bump-revision", "auto"]].concat();
         let (restored, result) = start_restored(&binaries, source, &flags);
@@ -353,7 +353,7 @@ fn a_restore_of_a_backup_is_proven_by_its_blocks_and_never_lets_revisions_fall()
         let output = backup_once(&server, &repository, &[]);
         assert!(output.status.success(), "{}", told(&output));
     }
-    // The old data directory knows what no backup has: the tail of its log.
+    // The tail of the old data directory's WAL has revisions that no backup has.
     for number in 0..50u32 {
         highest = server.client().put(&number.to_be_bytes(), b"1");
     }
@@ -448,7 +448,7 @@ fn an_empty_cluster_and_a_log_elsewhere_are_restored() {
     };
     let source = Server::start(&binaries);
     let dir = TempDir::new().unwrap();
-    // What a folder shows that others write to is not this restore's.
+    // Use a private directory, so that other processes' files cannot affect the restore.
     let snapshot = dir.path().join("snapshots/s.db");
     std::fs::create_dir(dir.path().join("snapshots")).unwrap();
     std::fs::rename(source.snapshot("s.db", &[]), &snapshot).unwrap();
@@ -527,7 +527,7 @@ fn parts_of_a_database_that_no_page_is_in_are_not_copied() {
         assert!(db.blocks() * 512 < db.len() / 4, "{db:?}");
         assert_eq!(hash_kv(&restored, 0), hash);
     }
-    // What is left out is proven, too: it is read from the backup.
+    // Skipped ranges are still read from the backup and verified.
     let file = backup.join(format!("snapshot_{}.db", names(&repository, "backup")[0]));
     let mut bytes = std::fs::read(&file).unwrap();
     let last = bytes.len() - 40_000;
@@ -538,7 +538,7 @@ fn parts_of_a_database_that_no_page_is_in_are_not_copied() {
     assert!(message.contains("is corrupt"), "{message}");
 }
 
-/// The command blocks of the page with this word after `sh`.
+/// Returns the runbook's command blocks that are fenced with `sh WORD`.
 fn blocks(word: &str) -> Vec<String> {
     let page = include_str!("../../../../../docs/runbooks/manual-restore.md");
     let start = format!("```sh {word}\n");

@@ -1,4 +1,5 @@
-//! Restores that are refused, fail or are killed: nothing of others is touched, and nothing is left that etcd would start from.
+//! Tests that a refused, failed or killed restore touches no unrelated files and leaves no partial
+//! data that etcd would start from.
 
 use crate::support::node;
 use crate::support::node::restore::{refused, restored};
@@ -116,7 +117,7 @@ fn what_can_not_be_restored_is_refused_and_nothing_is_touched() {
         "{message}"
     );
 
-    // Members whose data differed.
+    // A snapshot with a CORRUPT alarm.
     source.stop();
     let corrupt = path("corrupt.db");
     let file = std::fs::read(&raw).unwrap();
@@ -140,7 +141,7 @@ fn what_can_not_be_restored_is_refused_and_nothing_is_touched() {
     restored(&[&flags[..], &["--allow-corrupt-alarm"]].concat());
 }
 
-/// Everything below a directory: names, and sizes of files.
+/// Lists all paths below `dir`.
 fn listing(dir: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
@@ -191,7 +192,7 @@ fn a_restore_that_is_killed_or_fails_at_any_step_leaves_nothing_that_etcd_starts
     let source = Server::start(&binaries);
     source.client().put(b"a", b"1");
     let snapshot = source.snapshot("s.db", &[]);
-    // In memory, where a sync takes no time: there are some thousand.
+    // Use tmpfs, because the test performs thousands of syncs.
     let dir = TempDir::new_in("/dev/shm")
         .or_else(|_| TempDir::new())
         .unwrap();
@@ -218,7 +219,7 @@ fn a_restore_that_is_killed_or_fails_at_any_step_leaves_nothing_that_etcd_starts
                     data_dir.join("member/wal")
                 })
                 .join("0000000000000000-0000000000000000.wal");
-                // etcd refuses a segment without a byte.
+                // etcd rejects an empty WAL segment.
                 let is_there = data_dir.join("member").exists()
                     && std::fs::metadata(&segment).is_ok_and(|file| file.len() > 0);
                 if output.status.success() {
@@ -333,7 +334,7 @@ fn what_belongs_to_others_stays_and_two_restores_do_not_meet() {
     let dir = TempDir::new().unwrap();
     let path = |name: &str| dir.path().join(name);
 
-    // A directory with a name that a restore uses.
+    // An unrelated directory has a name that restores use.
     let precious = path("a/member.new/precious");
     std::fs::create_dir_all(precious.parent().unwrap()).unwrap();
     std::fs::write(&precious, "mine").unwrap();
@@ -345,7 +346,7 @@ fn what_belongs_to_others_stays_and_two_restores_do_not_meet() {
     );
     assert!(precious.exists());
 
-    // The log of a restore that was killed, and a running etcd whose record names the same directory.
+    // A killed restore and an existing data directory refer to the same WAL directory.
     let wal = path("wal");
     let [one, two] = ["one", "two"].map(path);
     let apart = |data_dir: &Path| {
@@ -367,11 +368,11 @@ fn what_belongs_to_others_stays_and_two_restores_do_not_meet() {
     let flags = [snapshot, "--data-dir", text(&one)];
     assert!(refused(&flags).1.contains("is not empty"));
     assert!(one.join("member/snap/db").exists());
-    // The right one goes on from where it was, from anywhere.
+    // The killed restore can be repeated from any working directory.
     let flags = [snapshot, "--data-dir", text(&two), "--wal-dir", text(&wal)];
     restored(&flags);
 
-    // Two at once: one of them is refused, and the other is whole.
+    // Of two concurrent restores, one is refused and the other produces intact data.
     for round in 0..5 {
         let both = path(&format!("both-{round}"));
         let args = ["restore", snapshot, "--data-dir", text(&both)];
@@ -418,7 +419,7 @@ fn the_owner_of_the_data_directory_gets_what_is_restored() {
     restored(&[text(&snapshot), "--data-dir", text(&there)]);
     let expected = std::collections::BTreeSet::from([(12345, 54321)]);
     assert_eq!(owners(&there), expected);
-    // Like the one that it replaces.
+    // New directories get the owner of the one that they replace.
     let replaces = ["--wal-dir", text(&wal), "--replaces", text(&there)];
     restored(&[&[text(&snapshot), "--data-dir", text(&gone)], &replaces[..]].concat());
     assert_eq!(owners(&gone), expected);
@@ -446,7 +447,7 @@ fn files_that_etcd_cannot_read_are_never_left_without_a_word() {
     let command = format!("chown -R 12345:54321 {}", data_dir.display());
     assert!(owner.contains(&command), "{owner}");
 
-    // With a hardened umask, too, the user of etcd must get to its directory.
+    // Even with a strict umask, etcd's user must be able to reach its directory.
     let deep = dir.path().join("new/below/etcd");
     let mut shell = Command::new("sh");
     shell.args(["-c", "umask 077; exec \"$@\"", "sh"]);
@@ -479,7 +480,7 @@ fn volumes_that_are_mounted_already_take_the_data_and_the_log() {
     let mut flags = vec![text(&snapshot), "--data-dir", text(&data_dir)];
     flags.extend(["--wal-dir", text(&wal_dir)]);
     flags.extend(own.iter().map(String::as_str));
-    // One that was killed is removed, and the volume stays.
+    // The leftovers of a killed restore are removed, but the mount point stays.
     let mut killed = node::command(&[&["restore"], &flags[..]].concat());
     killed.env("LIFEBOAT_TEST_KILLED_AT_STEP", "30");
     assert!(!killed.output().unwrap().status.success());
@@ -502,7 +503,7 @@ fn the_same_restore_id_and_other_data_is_another_cluster() {
     let dir = TempDir::new().unwrap();
     let changed = dir.path().join("changed.db");
     let mut bytes = std::fs::read(&snapshot).unwrap();
-    // A byte of a value: its SHA-256 at the end stays.
+    // Flip a byte of a value and leave the trailing SHA-256 unchanged.
     let at = bytes.windows(64).position(|value| value == [7; 64]);
     bytes[at.unwrap() + 9] ^= 1;
     std::fs::write(&changed, bytes).unwrap();

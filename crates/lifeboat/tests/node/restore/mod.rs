@@ -1,4 +1,4 @@
-//! Tests of `restore`.
+//! Tests `restore`: the data directories that it creates, its sources, and its failures.
 
 mod data_dir;
 mod faults;

@@ -1,4 +1,5 @@
-//! What `restore` makes of snapshots that are taken at a bad moment, and of places that are too small.
+//! Tests `restore` with unusual snapshots, such as one taken during a compaction, and with disks
+//! that are too small.
 
 use crate::support::node;
 use crate::support::node::clock;
@@ -146,7 +147,7 @@ fn latest_is_the_same_backup_for_every_command_and_never_that_of_an_etcd_that_be
         let result = String::from_utf8(output.stdout).unwrap();
         assert!(result.contains(&format!("{best}/snapshot")), "{result}");
     }
-    // What `send-backup` wrote to a file, and what people compressed.
+    // The output of `send-backup` is accepted, also when compressed.
     let mut sent = lifeboat(&[&["send-backup", &best], &at[..]].concat()).stdout;
     let archive = dir.path().join("sent.tar");
     std::fs::write(&archive, &sent).unwrap();
@@ -171,7 +172,7 @@ fn latest_is_the_same_backup_for_every_command_and_never_that_of_an_etcd_that_be
         told(&output)
     );
 
-    // A name works, too, and then there is nothing to explain.
+    // An explicit name produces no explanation.
     let output = lifeboat(&[&["verify", last], &at[..]].concat());
     assert!(
         output.status.success() && output.stderr.is_empty(),
@@ -257,7 +258,7 @@ fn a_restore_says_whether_a_sha_256_is_missing_or_was_not_compared() {
     assert!(missing.contains("the file has no SHA-256"), "{missing}");
 }
 
-/// Clones need no pause of etcd: this is how a backup without a stream is made.
+/// Backups that bypass the snapshot stream clone the database without pausing etcd.
 #[test]
 fn databases_that_are_cloned_while_etcd_writes_are_restored() {
     let Some(binaries) = require_usual() else {

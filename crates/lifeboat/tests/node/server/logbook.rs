@@ -1,4 +1,4 @@
-//! The logbook of a node: what has happened to its backups and its etcd, for later.
+//! Tests the logbook, which records events of a node's backups and its etcd.
 
 use crate::support::node::{
     SmallDisk, another_cluster, backup_once, lifeboat, list, names, text, told,
@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use test_support::etcd_binaries::{Version, require, require_usual};
 use test_support::etcd_server::Server;
 
-/// The lines, as scripts get them.
+/// Returns the logbook's entries as JSON.
 fn lines(repository: &Path) -> Vec<Value> {
     let args = ["logbook", "--backup-path", text(repository)];
     let output = lifeboat(&[&args[..], &["--output", "json"]].concat());
@@ -51,7 +51,7 @@ fn backups_failures_restores_and_a_new_etcd_are_in_the_logbook() {
     assert!(backup_once(&server, &repository, &[]).status.success());
     assert_eq!(kinds(&repository), ["sizes", "backup", "backup"]);
 
-    // The same as `top`, which looks at each object.
+    // The sizes match those of `top`, which inspects every object.
     let top = lifeboat(&[
         "top",
         "--backup-path",
@@ -76,7 +76,7 @@ fn backups_failures_restores_and_a_new_etcd_are_in_the_logbook() {
         assert_eq!(sizes["resources"][resource]["objects"], objects);
     }
 
-    // Another cluster with another etcd, and one that does not answer.
+    // Back up a different cluster with a newer etcd, then fail against an unreachable one.
     let server = another_cluster(&new);
     assert!(backup_once(&server, &repository, &[]).status.success());
     let endpoint = server.endpoint.clone();
@@ -120,7 +120,7 @@ fn backups_failures_restores_and_a_new_etcd_are_in_the_logbook() {
     let args = ["logbook", "--backup-path", text(&repository)];
     let later = lifeboat(&[&args[..], &["--since", "2999-01-01"]].concat());
     assert_eq!(told(&later).lines().count(), 1, "{}", told(&later));
-    // It is nobody's backup.
+    // The logbook is listed neither as a backup nor as a foreign entry.
     assert_eq!(list(&repository).len(), 3);
     assert_eq!(names(&repository, "foreign"), [""; 0]);
 }
@@ -157,7 +157,7 @@ fn a_full_disk_leaves_the_logbook_readable() {
     };
     assert!(backup_once(&server, &disk.0, &[]).status.success());
     let before = lines(&disk.0);
-    // Nothing is left for a line: the file takes whole pages.
+    // Pad the file to a page boundary, so that another line needs free space.
     let logbook = disk.0.join(".logbook.jsonl");
     let mut whole = std::fs::read(&logbook).unwrap();
     while whole.len() % 4096 != 0 {

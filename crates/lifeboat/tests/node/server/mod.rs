@@ -1,4 +1,4 @@
-//! Tests of the backup server.
+//! Tests the backup server: scheduling, retention, scrubbing, volume copies and monitoring.
 
 mod etcd_alerts;
 mod logbook;

@@ -1,5 +1,4 @@
-//! What a server tells those who watch it: its own answers, a real Prometheus that asks it, the alerts and
-//! the dashboard that ship with it.
+//! Tests the backup server's metrics and health endpoints, and the shipped alerts and dashboard.
 
 use crate::support::node;
 use crate::support::node::{
@@ -19,7 +18,6 @@ fn deploy(path: &str) -> PathBuf {
         .join(path)
 }
 
-/// The value of a metric in the text that a server answers.
 fn value(metrics: &str, name: &str) -> Option<f64> {
     metrics
         .lines()
@@ -60,7 +58,7 @@ fn metrics_say_what_was_made_and_what_is_kept() {
     assert_eq!(agent.get("/").0, 404);
     agent.terminate();
 
-    // What was told is what is on the disk, as far as it does not change from run to run.
+    // Metrics that do not vary between runs match the metadata on disk.
     let newest = names(&repository, "backup").remove(0);
     let record = std::fs::read(repository.join(newest).join("backup.json")).unwrap();
     let record: Value = serde_json::from_slice(&record).unwrap();
@@ -356,13 +354,13 @@ fn a_real_prometheus_reads_a_real_server_and_its_alerts_follow() {
     };
     assert_eq!(pending("EtcdLifeboatBackupStale"), None);
     assert_eq!(pending("EtcdLifeboatBackupFailing"), None);
-    // Without etcd, two alerts begin to count their time.
+    // Without etcd, two alerts become pending.
     server.stop();
     wait_until("that the backup is stale", || {
         pending("EtcdLifeboatBackupStale")
     });
     wait_until("that backups fail", || pending("EtcdLifeboatBackupFailing"));
-    // Without the agent, a third one.
+    // Without the backup server, a third one does.
     agent.terminate();
     wait_until("that the agent is silent", || pending("EtcdLifeboatDown"));
 }
@@ -416,7 +414,6 @@ fn the_documented_prometheus_configuration_is_valid() {
     );
 }
 
-/// The expressions of the dashboard's panels.
 fn dashboard_expressions() -> Vec<String> {
     let text = std::fs::read_to_string(deploy("grafana/dashboard.json")).unwrap();
     let dashboard: Value = serde_json::from_str(&text).unwrap();
@@ -461,7 +458,7 @@ fn the_dashboard_and_the_alerts_use_metrics_that_there_are() {
         (is_there("snapshot_revision") && is_there("change_log_until")).then_some(metrics)
     });
     agent.terminate();
-    // Some have values only on a node with several etcds; of these there is the type.
+    // Some metrics have samples only on nodes with several etcds, so also read the TYPE lines.
     let known: BTreeSet<_> = metrics
         .lines()
         .filter_map(|line| match line.strip_prefix("# TYPE ") {
@@ -476,7 +473,7 @@ fn the_dashboard_and_the_alerts_use_metrics_that_there_are() {
     let mut used = BTreeSet::new();
     for text in dashboard_expressions().iter().chain([&alerts, &docs]) {
         let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-        // The operator's are looked at where it runs.
+        // The operator's tests cover its metrics.
         let words = words.filter(|word| !word.starts_with("etcd_lifeboat_operator_"));
         used.extend(words.filter(|word| word.starts_with("etcd_lifeboat_")));
         let unknown: Vec<_> = used.difference(&known).collect();

@@ -1,4 +1,5 @@
-//! What must not go wrong with the server that keeps a node's backups, beside real etcd.
+//! Tests the backup server's scheduled runs against real etcd, including signals, crashes and
+//! faults.
 
 use crate::support::node;
 use crate::support::node::{
@@ -24,7 +25,8 @@ fn three_verified_backups_are_kept_and_sigterm_ends_it_within_five_seconds() {
         let log = agent.log();
         (log.matches("removed ").count() > 3).then_some(log)
     });
-    // HashKV stops a member's writes: once a day, however many backups were pruned since.
+    // HashKV blocks a member's writes, so it runs once a day, however many backups were pruned
+    // since.
     assert_eq!(log.matches(",member\"").count(), 1, "{log}");
     assert_eq!(agent.terminate(), Some(0));
     assert_eq!(of_origin(&repository, "default").len(), 3);
@@ -84,7 +86,8 @@ fn a_clock_that_jumps_an_hour_each_way_neither_stops_nor_doubles_the_backups() {
         std::fs::write(&offset, jump).unwrap();
         let before = names(&repository, "backup").len();
         let start = Instant::now();
-        // An hour's worth of missed runs would be here at once, or none would come for an hour.
+        // A scheduler that followed the clock would run an hour's backups at once, or none for an
+        // hour.
         wait_until("four more backups", || {
             (names(&repository, "backup").len() >= before + 4).then_some(())
         });
@@ -96,7 +99,7 @@ fn a_clock_that_jumps_an_hour_each_way_neither_stops_nor_doubles_the_backups() {
         );
     }
     assert_eq!(agent.terminate(), Some(0));
-    // Newest first by sequence; names follow, though the clock went back.
+    // Names sort in sequence order even though the clock went back.
     let order = names(&repository, "backup");
     let mut by_name = order.clone();
     by_name.sort();
@@ -142,9 +145,9 @@ fn a_server_that_is_killed_at_any_moment_leaves_nothing_half_made_and_loses_noth
     let repository = dir.path().join("backups");
     assert!(backup_once(&server, &repository, &[]).status.success());
     let first = names(&repository, "backup");
-    // Each run is killed a little later after it began: in the stream, while it verifies, around the
-    // rename, while it prunes. A run takes some 300 ms in this build, and longer on a loaded machine: it goes on until one
-    // was published before the kill.
+    // Each run is killed a little later: during streaming, verification, the rename or pruning. A
+    // run takes about 300 ms in this build, and longer under load, so continue until one was
+    // published before the kill.
     let (mut left_something, mut were_published) = (0, 0);
     for step in 0..100_u64 {
         if step >= 16 && were_published > 0 {
@@ -160,7 +163,7 @@ fn a_server_that_is_killed_at_any_moment_leaves_nothing_half_made_and_loses_noth
         let now = names(&repository, "backup");
         were_published += usize::from(now.first() != before.first());
         assert_all_whole(&repository);
-        // Nothing goes but what three newer ones have replaced.
+        // A backup is removed only after three newer ones have replaced it.
         let kept: Vec<_> = before.iter().take(3).collect();
         let missing = kept.iter().filter(|name| !now.contains(name)).count();
         let new = now.iter().filter(|name| !before.contains(name)).count();
@@ -175,7 +178,7 @@ fn a_server_that_is_killed_at_any_moment_leaves_nothing_half_made_and_loses_noth
         were_published > 0,
         "no kill came after the rename: the test did not show that"
     );
-    // One run more, and no other that could be under way.
+    // One more run, with no concurrent one, removes all partial backups.
     assert!(backup_once(&server, &repository, &[]).status.success());
     assert_eq!(names(&repository, "partial"), [""; 0]);
     assert_all_whole(&repository);
@@ -201,7 +204,7 @@ fn a_disk_that_fills_up_in_mid_run_is_told_and_the_run_after_it_succeeds() {
     std::fs::create_dir(&log_dir).unwrap();
     let flags = ["--schedule", "@every 1s", "--min-free", "0"];
     let mut agent = Agent::start_logging_in(&server, &repository, &log_dir, &flags);
-    // Stop it while it writes, fill the disk to the last byte, and let it go on.
+    // Suspend the server while it writes, fill the disk, and resume it.
     let in_the_middle =
         || node::partial_bytes(&repository).filter(|bytes| (1..30 << 20).contains(bytes));
     wait_until("a run that is at work", || {

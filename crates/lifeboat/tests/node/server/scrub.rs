@@ -1,4 +1,5 @@
-//! Kept backups that a disk damages are found, repaired, or no longer counted. With a real etcd, and a clock that the test moves.
+//! Tests that scrubbing finds backups that the disk corrupted, and repairs or discounts them. The
+//! tests use real etcd and a fake clock.
 
 use crate::support::node;
 use crate::support::node::clock::{Clock, HALF_AN_HOUR};
@@ -15,7 +16,7 @@ use test_support::faulty_disk::{FaultyDisk, Filesystem};
 
 const TWO_DAYS: i64 = 96 * HALF_AN_HOUR;
 
-/// A server that makes no backup by its schedule.
+/// Flags under which almost no scheduled backup is due.
 const SELDOM: [&str; 4] = [
     "--schedule",
     "0 0 1 1 *",
@@ -36,7 +37,7 @@ impl Scene {
         let logs = tempfile::TempDir::new().unwrap();
         let clock = Clock::new(logs.path())?;
         let disk = FaultyDisk::mount(Filesystem::Xfs, 700)?;
-        // Its own data, which has the same blocks, is on another disk.
+        // etcd's data, which has identical blocks, is on another disk.
         let server = Server::start(&require_usual()?);
         fill_with_packed_noise(&server, 8);
         Some(Scene {
@@ -54,7 +55,7 @@ impl Scene {
         names(&self.repository, "backup").remove(0)
     }
 
-    /// Below the filesystem, so that all backups have it that share the block.
+    /// Corrupts a block below the filesystem, which affects all backups that share it.
     fn damage(&self, name: &str) {
         let snapshot = self
             .repository
@@ -64,7 +65,7 @@ impl Scene {
     }
 }
 
-/// What the disk has damaged, as the command lists it.
+/// Returns the problems that `list` reports for corrupt backups.
 fn damaged(repository: &Path) -> Vec<String> {
     let all = list(repository).into_iter();
     let damaged = all.filter(|backup| backup["verified"].as_array().unwrap().is_empty());
@@ -79,7 +80,7 @@ fn a_block_that_the_disk_has_damaged_is_written_again_from_another_backup() {
         return;
     };
     let first = scene.back_up();
-    // The node has another etcd.
+    // Simulate a second etcd on the node.
     let events = scene.repository.join("etcd-events");
     std::fs::create_dir(&events).unwrap();
     let copied = Command::new("cp")
@@ -98,7 +99,7 @@ fn a_block_that_the_disk_has_damaged_is_written_again_from_another_backup() {
         ..
     } = &scene;
     let mut agent = clock.start(server, repository, logs.path(), &SELDOM);
-    // The server makes one that was missed, which does not build on the damaged one, and has the block.
+    // The server takes a missed backup, which has the block and shares none with the corrupt one.
     let log = agent.wait_for(&format!("etcd-events/{first}"));
     assert!(
         log.contains("is corrupt on disk (snapshot offsets"),
@@ -117,7 +118,7 @@ fn damaged_backups_no_longer_count_until_a_later_one_has_what_they_lack() {
     let both = [scene.back_up(), scene.back_up()];
     scene.damage(&both[0]);
     scene.clock.move_by(TWO_DAYS);
-    // No new backup helps.
+    // Suspend etcd, so that no new backup can supply the block.
     let etcd = scene.server.pid().to_string();
     signal("-STOP", &etcd);
     let repository = scene.repository.clone();

@@ -1,4 +1,4 @@
-//! History beside the newest backups, of a real etcd on a real filesystem, with a clock that a test moves.
+//! Tests hourly and daily retention with real etcd, real filesystems and a fake clock.
 
 use crate::support::node::clock::{Clock, HALF_AN_HOUR};
 use crate::support::node::restore::{revision, start_restored};
@@ -24,7 +24,7 @@ fn wait_for_one(repository: &Path, agent: &Agent) {
     }
 }
 
-/// The hours of the history, oldest first.
+/// Returns the hours of the hourly and daily backups, oldest first.
 fn hours(repository: &Path) -> Vec<String> {
     let history = of_origin(repository, "default-history").into_iter().rev();
     history
@@ -80,10 +80,10 @@ fn the_first_backup_of_each_hour_stays_and_costs_only_what_has_changed() {
     assert_all_whole(&repository);
     disk.sync();
     let used_bytes = free_bytes.saturating_sub(disk.free_bytes());
-    // The change log has these values once more: this etcd never compacts.
+    // The change log stores these values again, because this etcd never compacts.
     assert!(used_bytes < 3 * 32 * MIB, "{used_bytes}");
 
-    // Retention of others leaves it alone.
+    // `prune-backups` does not remove hourly and daily backups.
     let before = names(&repository, "backup");
     let pruned = lifeboat(&[
         "prune-backups",
@@ -95,7 +95,7 @@ fn the_first_backup_of_each_hour_stays_and_costs_only_what_has_changed() {
     assert!(pruned.status.success(), "{}", told(&pruned));
     assert_eq!(names(&repository, "backup").len(), before.len() - 2);
 
-    // Another number of hours, and none at all.
+    // Reduce the number of hourly backups, then disable them.
     for (flags, expected) in [
         (["--keep-hourly=2", "--keep-daily=0"], 2),
         (["--keep-hourly=0", "--keep-daily=0"], 0),
@@ -132,7 +132,7 @@ fn on_ext4_a_backup_of_each_day_stays_and_every_hour_between_them_can_be_restore
     for hour in (0..=72).step_by(6) {
         server.etcdctl_ok(&["put", "hour", &hour.to_string()]);
         revisions.push((hour, revision(&server)));
-        // The first of them may have begun before.
+        // The first of the two backups may have started before the put.
         for _ in 0..2 {
             wait_for_one(&repository, &agent);
         }
@@ -176,7 +176,7 @@ fn where_a_backup_takes_much_of_the_disk_there_is_no_history_unless_somebody_ask
     };
     let server = Server::start(&binaries);
     fill_with_noise(&server, 24);
-    // On a slow machine, the file is larger before it.
+    // On a slow machine, the file is larger until it is defragmented.
     server.client().defragment();
     let repository = disk.path().join("backups");
     for (flags, has_history) in [(&[][..], false), (&["--keep-hourly=3"], true)] {
@@ -187,7 +187,7 @@ fn where_a_backup_takes_much_of_the_disk_there_is_no_history_unless_somebody_ask
         }
         assert_eq!(agent.terminate(), Some(0));
         assert_eq!(!hours(&repository).is_empty(), has_history, "{flags:?}");
-        // The log of both.
+        // Both servers append to the same log.
         let said = agent.log();
         let times = said
             .matches("hourly and daily backups are not being retained: each backup uses")
@@ -211,7 +211,7 @@ fn history_goes_first_when_the_disk_is_short_and_no_backup_is_missed() {
     let server = Server::start(&binaries);
     fill_with_noise(&server, 16);
     let repository = disk.path().join("backups");
-    // More of it than the disk can hold.
+    // Retain more backups than the disk can hold.
     let flags = ["--keep-hourly=100", "--keep-daily=100"];
     let mut agent = clock.start(&server, &repository, logs.path(), &flags);
     for _ in 0..14 {
@@ -222,7 +222,7 @@ fn history_goes_first_when_the_disk_is_short_and_no_backup_is_missed() {
     let log = agent.log();
     let removed_early = "before its hourly or daily retention expired";
     assert!(log.contains(removed_early), "{log}");
-    // The change log gets even less of a short disk.
+    // The change log has an even lower priority when space is short, so it may warn.
     let is_warning = |line: &&str| line.contains(" WARN ") && !line.contains("change log");
     assert_eq!(log.lines().find(is_warning), None, "{log}");
     assert!(!log.contains("cannot remove an old backup"), "{log}");

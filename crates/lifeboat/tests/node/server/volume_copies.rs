@@ -1,4 +1,4 @@
-//! What must not go wrong with the copies of backups on a volume.
+//! Tests copying backups to a volume, including corruption, full volumes and crashes.
 
 use crate::support::node::fixture::Stage;
 use crate::support::node::{
@@ -7,7 +7,7 @@ use crate::support::node::{
 use std::path::{Path, PathBuf};
 use std::process::Output;
 
-/// A node's repository, and a volume.
+/// Creates a repository with backups, and an empty volume.
 fn set(backups: usize) -> Option<Stage> {
     let stage = Stage::with_backups(backups)?;
     std::fs::create_dir(stage.volume()).unwrap();
@@ -63,7 +63,7 @@ fn each_proven_backup_is_copied_once_with_its_files_and_its_record() {
         "{}",
         told(&again)
     );
-    // Retention on the volume is its own, and what it removed does not come back.
+    // The volume has its own retention, and pruned backups are not copied again.
     let two = stage.copy(&["--max-number-of-backups=2"]);
     assert!(two.status.success(), "{}", told(&two));
     stage.back_up();
@@ -87,7 +87,7 @@ fn a_backup_that_is_damaged_on_the_disk_is_not_copied_and_is_named_and_newer_one
     assert!(stage.copy(&[]).status.success());
     stage.back_up();
     let name = names(&stage.repository, "backup").remove(0);
-    // Before the damage, which a backup can find itself.
+    // Take this backup before corrupting the other, because a backup run can detect the corruption.
     stage.back_up();
     let snapshot = stage
         .repository
@@ -119,7 +119,7 @@ fn a_repository_that_was_begun_anew_goes_on_on_the_volume() {
     assert!(stage.copy(&[]).status.success());
     let before = names(&stage.volume(), "backup");
     std::fs::remove_dir_all(&stage.repository).unwrap();
-    // A name is a time in seconds, and three backups within one second take the names of the next ones.
+    // Names are timestamps in seconds, and backups within one second use the following seconds.
     std::thread::sleep(std::time::Duration::from_millis(4100));
     stage.back_up();
     let output = stage.copy(&["--type=None"]);
@@ -157,7 +157,7 @@ fn a_volume_that_is_too_small_loses_its_oldest_copies_and_keeps_the_newest_two()
     assert_eq!(kept[0], newest);
     assert!(kept.len() >= 2 && kept.len() < made, "{kept:?}");
     assert_all_whole(&disk.0);
-    // What can never fit is refused with what to do, and nothing is lost.
+    // A backup that can never fit is refused with advice, and nothing is lost.
     fill(&stage.server, 100);
     stage.back_up();
     let output = copy();
@@ -185,7 +185,7 @@ fn a_copy_that_is_killed_before_any_step_is_there_whole_or_not_at_all() {
             .output()
             .unwrap();
         assert_all_whole(&volume);
-        // The next one clears what was left, and goes on.
+        // The next run removes the leftovers and continues.
         let next = lifeboat(&stage.flags(&volume));
         assert!(next.status.success(), "{step}: {}", told(&next));
         assert_eq!(names(&volume, "backup"), names_there, "{step}");

@@ -1,4 +1,4 @@
-//! Backup servers that defragment their members, if a person wants that.
+//! Tests the backup server's optional automatic defragmentation.
 
 use super::{leader, takes_writes};
 use crate::support::full_etcd::{KEYS, QUOTA_MIB, key, quota};
@@ -15,14 +15,15 @@ pub(super) fn size(server: &Server) -> u64 {
     status[0]["Status"]["dbSize"].as_u64().unwrap()
 }
 
-/// Old versions need 82 % of the quota, and a compaction has removed them.
+/// Fills 82% of the quota with old revisions, then compacts them.
 fn with_free_pages(servers: &[Server]) {
     let client = servers[0].client();
     let mut revision = 0;
     let enough = (QUOTA_MIB * MIB * 82 / 100) as u64;
-    // On a slow machine, members write in other batches, and their files differ.
+    // On a slow machine, members batch writes differently, so their file sizes differ.
     while servers.iter().any(|server| size(server) < enough) {
-        // Each batch writes the last values again. With large ones, one member is full before another one has enough.
+        // Each batch rewrites the last values. With large values, one member would fill up before
+        // another is large enough.
         for number in 0..32 {
             revision = client.put(&key(number % KEYS), &vec![0; VALUE / 8]);
         }
@@ -60,7 +61,7 @@ fn start(server: &Server, dir: &Path, name: &str) -> Agent {
 
 #[test]
 fn servers_defragment_one_member_after_another_and_none_that_leads() {
-    // An older one can damage its data meanwhile.
+    // Older versions of etcd can corrupt their data during defragmentation.
     let Some(binaries) = require(Version(3, 6)) else {
         return;
     };
@@ -82,7 +83,7 @@ fn servers_defragment_one_member_after_another_and_none_that_leads() {
             agent.get("/metrics").1.contains(metric).then_some(())
         });
     }
-    // It can lead again after its own turn.
+    // The original leader may lead again after its turn, so check its log.
     let led = servers.iter().find(|server| server.endpoint == before);
     let log = std::fs::read_to_string(led.unwrap().dir().join("log")).unwrap();
     assert!(log.contains("leadership transfer finished"), "{log}");

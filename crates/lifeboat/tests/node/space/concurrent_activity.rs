@@ -1,4 +1,4 @@
-//! What happens beside a command that frees space: other programs, other alarms, clients that go on.
+//! Tests `space --free` with concurrent activity: snapshot readers, watches and other alarms.
 
 use super::{FREE, free, full_cluster, interrupted, space, takes_writes};
 use crate::support::full_etcd::{KEYS, QUOTA_MIB, fill_up, key, quota};
@@ -10,7 +10,7 @@ use test_support::etcd_binaries::{Version, require, require_usual};
 use test_support::etcd_server::{Options, Prepared, Server};
 use tokio::runtime::{Builder, Runtime};
 
-/// A program that reads a snapshot, and is stuck until this is dropped.
+/// A snapshot reader that stalls until it is dropped.
 struct OpenSnapshot {
     _stream: SnapshotStream,
     _runtime: Runtime,
@@ -74,7 +74,7 @@ fn a_member_that_defragments_for_long_is_waited_for_and_never_called_dead(
     let dir = TempDir::new().unwrap();
     let snapshot = open_snapshot(&servers[1]);
     std::thread::scope(|scope| {
-        // It waits for the snapshot, and the member answers no reads meanwhile.
+        // Defragmentation waits for the snapshot, and the member serves no reads in the meantime.
         let other = scope.spawn(|| {
             servers[1].etcdctl(&["--command-timeout=60s", "defrag"]);
         });
@@ -83,7 +83,7 @@ fn a_member_that_defragments_for_long_is_waited_for_and_never_called_dead(
             !servers[1].etcdctl(&read).status.success()
         };
         crate::support::node::wait_until("the defragmentation", || is_standing().then_some(()));
-        // Also if it is the member of this node.
+        // Check from another node and from the member's own node.
         for server in &servers[..2] {
             let output = space(server, dir.path(), &[]).output().unwrap();
             let shown = told(&output);
@@ -109,7 +109,8 @@ fn a_member_that_tells_a_wrong_address_is_not_called_dead() {
     let Some(binaries) = require_usual() else {
         return;
     };
-    // As etcd's default, http://localhost:2379, on three machines: each member asks itself.
+    // Like etcd's default, http://localhost:2379, on three machines, this makes each member query
+    // itself.
     let mut members = [(); 3].map(|()| Prepared::with(&binaries, &quota(QUOTA_MIB)));
     let urls = members
         .each_ref()
@@ -208,7 +209,7 @@ fn a_backup_from_an_earlier_alarm_is_not_enough() {
     fill_up(&server, KEYS);
     let output = backup_once(&server, &disk.0.join("backups"), &[]);
     assert!(output.status.success(), "{}", told(&output));
-    // Somebody frees space by hand, and it is full again.
+    // Free space manually, then fill etcd again.
     let (_, revision) = server.client().member_id_and_revision();
     server.client().compact(revision);
     server.client().defragment();

@@ -1,4 +1,4 @@
-//! A full etcd takes writes again, and nothing is lost on the way.
+//! Tests that `space` makes a full etcd accept writes again without losing data.
 
 mod auto_defrag;
 mod concurrent_activity;
@@ -205,7 +205,7 @@ fn full_cluster(binaries: &Binaries) -> Vec<Server> {
 
 #[rstest]
 fn of_three_members_each_is_defragmented_once_and_never_while_it_leads(
-    // Which one says its quota only in its metrics.
+    // etcd 3.5 reports its quota only in its metrics.
     #[values(Version(3, 5), Version(3, 6))] version: Version,
 ) {
     let Some(binaries) = require(version) else {
@@ -244,7 +244,7 @@ fn objects_that_do_not_fit_are_named_and_nobody_waits_for_a_defragmentation() {
     assert!(log.contains("configmaps"), "{log}");
     assert!(!log.contains("  defragmenting "), "{log}");
     assert!(!takes_writes(&server));
-    // etcd deletes also when it is full.
+    // etcd accepts deletions even when it is full.
     server.client().delete(&key(1), &key(9));
     let output = free(&server, dir.path());
     assert!(output.status.success(), "{}", told(&output));
@@ -267,7 +267,8 @@ fn one_member_with_a_smaller_quota_is_found_and_only_it_is_defragmented() {
     assert!(servers.iter().all(takes_writes));
 }
 
-/// Runs the command until it has told this line, and does something then. Returns whether it has told it.
+/// Runs the command and calls `then` at the first matching line of its standard error. Returns
+/// whether a line matched, and the log followed by the exit status.
 fn interrupted(
     mut command: Command,
     mut is_line: impl FnMut(&str) -> bool,
@@ -312,7 +313,7 @@ fn a_command_that_is_killed_after_any_step_goes_on_when_it_runs_again() {
             break;
         }
         runs += 1;
-        // etcd goes on with a defragmentation that it was asked for, and does not answer meanwhile.
+        // etcd completes a requested defragmentation and does not respond in the meantime.
         let found: Value = wait_until("an answer", || {
             let output = space(&servers[0], dir.path(), &["--output=json"]).output();
             serde_json::from_slice(&output.unwrap().stdout).ok()
@@ -362,7 +363,7 @@ fn the_change_log_has_every_version_that_a_compaction_removes() {
     server.client().put(&key(0), b"");
     let dir = TempDir::new().unwrap();
     let (backups, data_dir) = (dir.path().join("backups"), server.data_dir());
-    // The next backup is due in a year, and the next reading in minutes.
+    // The next backup is due in a year, and the next change log update in minutes.
     let flags = ["--schedule", "@every 8760h", "--data-dir", text(&data_dir)];
     let _agent = Agent::start(&server, &backups, &flags);
     let log = || Some(ChangeLog::of(&Repository::open(&backups).ok()?));
@@ -506,7 +507,7 @@ fn nothing_is_changed_before_a_person_has_confirmed_it() {
     assert_eq!(output.status.code(), Some(1), "{log}");
     assert!(log.contains("pass --yes"), "{log}");
     assert!(!dir.path().join("backups").exists());
-    // The first of all versions is still there.
+    // The first revision has not been compacted.
     server.etcdctl_ok(&["get", "x", "--rev=2"]);
 }
 
@@ -539,7 +540,7 @@ fn a_program_that_fills_etcd_again_is_noticed() {
     fill_up(&server, KEYS);
     let flags = ["--free", "--yes", "--watch-for=1m"];
     let command = space(&server, dir.path(), &flags);
-    // The last line before it looks for the alarm.
+    // This is the last line before the command watches for the alarm.
     let (_, log) = interrupted(
         command,
         |line| line.contains("is accepting writes again"),
@@ -549,7 +550,7 @@ fn a_program_that_fills_etcd_again_is_noticed() {
     assert!(log.contains("exit status: 1"), "{log}");
 }
 
-/// When the member was defragmented, as its log has it.
+/// Returns the start and end times of the member's defragmentations, from its log.
 fn defragmentations(server: &Server) -> Vec<(String, String)> {
     let log = std::fs::read_to_string(server.dir().join("log")).unwrap();
     let times = |message: &str| {

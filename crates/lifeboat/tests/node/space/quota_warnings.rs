@@ -1,4 +1,4 @@
-//! Backups warn before etcd is full, and say when it is.
+//! Tests that backups warn before etcd reaches its quota, and report when it has.
 
 use crate::support::full_etcd::{
     KEYS, MIB, QUOTA_MIB, VALUE, fill_up, quota, with_one_smaller_quota,
@@ -35,7 +35,7 @@ fn backups_say_that_etcd_is_full_and_know_the_smallest_quota_of_all_members() {
     let (log, space) = back_up(&servers[1]);
     assert!(is_told(&log), "{log}");
     assert_eq!(space["full"], true);
-    // Of a compacted etcd, the file stays as large, and what is live counts.
+    // Compaction does not shrink the file, so the live size is what counts.
     let status = servers[1].etcdctl_ok(&["endpoint", "status", "-w", "json"]);
     let status: Value = serde_json::from_str(&status).unwrap();
     let revision = status[0]["Status"]["header"]["revision"].to_string();
@@ -57,7 +57,7 @@ fn backups_say_that_etcd_is_full_and_know_the_smallest_quota_of_all_members() {
     });
     assert!(metrics.contains(&format!("etcd_quota_bytes {}", QUOTA_MIB * MIB)));
     agent.terminate();
-    // What one member does not say is unknown, and a backup does not wait for it.
+    // An unreachable member's quota is unknown, and the backup does not wait for it.
     drop(servers.remove(0));
     let (_, space) = back_up(&servers[0]);
     assert_eq!(space["quota_bytes"], 4 * QUOTA_MIB * MIB);
@@ -82,7 +82,7 @@ fn a_backup_names_who_will_have_filled_etcd_and_when() {
             .client()
             .put(key.as_bytes(), report(number).as_bytes());
     }
-    // Each day, there were 20 more.
+    // Record a growth of 20 objects per day.
     let dir = TempDir::new().unwrap();
     let day = |ago: i32, objects: usize| {
         let at = Timestamp::now() - SignedDuration::from_hours(24) * ago;

@@ -1,4 +1,4 @@
-//! `verify` beside real servers of each version and etcd's own tools.
+//! Tests `verify` against each etcd version and etcd's own tools.
 
 use rstest::rstest;
 use serde_json::Value;
@@ -16,7 +16,7 @@ fn lifeboat(args: &[&str]) -> Output {
     command.args(args).output().unwrap()
 }
 
-/// What `verify --output json` says, and how it exits.
+/// Returns the JSON report and the exit code of `verify`.
 fn verify(file: &Path, flags: &[&str]) -> (Value, i32) {
     let file = file.to_str().unwrap();
     let output = lifeboat(&[&["verify", "--output", "json"], flags, &[file]].concat());
@@ -59,7 +59,7 @@ fn assert_same_as_etcds_own_tool(file: &Path, flags: &[&str], binaries: &Binarie
     report
 }
 
-/// Everything that a server can have in its file.
+/// Writes keys, deletions, transactions, large values and leases.
 fn fill(server: &Server) {
     let client = server.client();
     for number in 0..300u32 {
@@ -83,7 +83,7 @@ fn fill(server: &Server) {
         ),
         Change::Put(b"/registry/pods/default/qod".to_vec(), b"q".to_vec(), 0),
     ]);
-    // Larger than a page, than what is read at once, and close to what etcd takes.
+    // The values exceed a page, exceed the read window, and approach etcd's request limit.
     for (name, bytes) in [("page", 5_000), ("window", 100_000), ("largest", 1_400_000)] {
         client.put(format!("/big/{name}").as_bytes(), &vec![b'b'; bytes]);
     }
@@ -124,7 +124,7 @@ fn numbers_and_hash_equal_etcds_own_tool_and_hash_kv_equals_the_members(
     let keys = keys.lines().filter(|line| !line.is_empty()).count();
     assert_eq!(report["total_keys"], keys);
 
-    // The server goes on, and compacts: an older file still has the same hash at its revision.
+    // After more writes and compactions, an older file still has the same hash at its revision.
     let revision = report["current_revision"].as_i64().unwrap();
     client.put(b"later", b"1");
     client.put(b"/registry/configmaps/default/map-5", b"later");
@@ -140,7 +140,7 @@ fn numbers_and_hash_equal_etcds_own_tool_and_hash_kv_equals_the_members(
     let report = assert_same_as_etcds_own_tool(&compacted, &against, &binaries);
     assert_eq!(report["compact_revision"], revision - 5);
 
-    // Compacted beyond the file's revision: no longer comparable, and so not proven.
+    // Once etcd has compacted past the file's revision, the hashes cannot be compared.
     let newest = client.put(b"newest", b"1");
     client.compact(newest);
     let (report, code) = verify(&filled, &against);
@@ -157,7 +157,7 @@ fn numbers_and_hash_equal_etcds_own_tool_and_hash_kv_equals_the_members(
     let warnings = check(&report, "content")["warnings"].to_string();
     assert!(warnings.contains("NOSPACE"), "{warnings}");
 
-    // The file of a stopped member has no trailer; whoever says a level expects that.
+    // A stopped member's database has no trailer, which an explicit `--level` allows.
     server.stop();
     let report = assert_same_as_etcds_own_tool(&server.db(), &["--level", "content"], &binaries);
     assert_eq!(check(&report, "trailer")["ok"], Value::Null);
@@ -262,7 +262,7 @@ fn a_file_of_another_cluster_does_not_pass_for_the_members() {
     assert_eq!(code, 1);
     assert_eq!(check(&report, "member")["ok"], false, "{report:#}");
 
-    // Nor does one from the future of a member that lags.
+    // A file that is ahead of the member does not pass either.
     ours.client().put(b"a", b"3");
     let file = ours.snapshot("newer.db", &[]);
     let (report, code) = verify(&file, &["--against", &theirs.endpoint]);
@@ -326,7 +326,7 @@ fn the_db_of_a_running_member_that_changes_meanwhile_is_never_called_whole_by_mi
         let (report, code) = verify(&server.db(), &["--level", "content"]);
         let errors = check(&report, "trailer")["errors"].to_string();
         let tells = errors.contains("the file changed while it was being read");
-        // Either nobody wrote in that moment, or it is said that somebody did.
+        // Verification fails exactly when it reports a concurrent write.
         assert_eq!(code == 1, tells, "{report:#}");
         told += usize::from(tells);
     }
@@ -346,13 +346,13 @@ fn the_cursor_finds_what_the_walk_finds_in_real_files() {
         let server = Server::start(&binaries);
         fill(&server);
         let file = server.snapshot("file.db", &[]);
-        // HashKV goes by the cursor, the record count by the walk; both are right or one is wrong.
+        // HashKV uses the cursor and the record count uses the tree walk, so this checks both.
         let (report, code) = verify(&file, &["--against", &server.endpoint]);
         assert_eq!(code, 0, "{report:#}");
     }
 }
 
-/// `--auto-tls` makes a certificate that signed itself, with the curve P-521. The same member also listens without TLS.
+/// `--auto-tls` creates a self-signed P-521 certificate. The member also listens without TLS.
 #[rstest]
 fn a_member_with_a_certificate_of_its_own_is_reached_as_etcdctl_reaches_it(
     #[values(Version(3, 4), Version(3, 5), Version(3, 6), Version(3, 7))] version: Version,
@@ -377,7 +377,7 @@ fn a_member_with_a_certificate_of_its_own_is_reached_as_etcdctl_reaches_it(
     let found = against(&encrypted, &own);
     assert_eq!(found["ok"], true, "{found:#}");
 
-    // Of another member.
+    // Use an unrelated CA.
     let pki = test_support::pki::Pki::create(server.dir());
     for (endpoint, hint) in [
         (

@@ -1,4 +1,4 @@
-//! What a person may give to `verify` by mistake, and what somebody may have made on purpose.
+//! Tests `verify` with files that are mistaken, malformed or crafted.
 
 use rstest::rstest;
 use std::path::Path;
@@ -8,9 +8,10 @@ use tempfile::TempDir;
 use test_support::bolt_file::{Options, meta, with_trailer, write};
 use test_support::etcd_content::Store;
 
-/// Runs `verify` with 32 MiB for its data, stacks included, and gives its exit code and all it printed.
+/// Runs `verify` with a 32 MiB data limit, including stacks. Returns its exit code and output.
 ///
-/// The address space would be no bound: the code of an unoptimized program takes most of it.
+/// An address space limit would not work, because the code of an unoptimized build takes most of
+/// it.
 fn verify(path: &Path, flags: &[&str]) -> (i32, String) {
     const DATA_BYTES: u64 = 32 << 20;
     let mut child = Command::new("prlimit")
@@ -49,7 +50,7 @@ fn a_mistyped_kubeconfig_is_an_error_that_says_what_to_write() {
     for (server, token, expected) in [
         ("127.0.0.1:1", "a", "expected https://127.0.0.1:1"),
         ("https://127.0.0.1:1", "a\\nb", "paste it again"),
-        // The end of a line does no harm.
+        // A trailing newline is accepted.
         ("https://127.0.0.1:1", "a\\n", "refused"),
     ] {
         let text = format!(
@@ -175,7 +176,7 @@ fn a_wrong_trailer_alone_is_damage() {
     let (code, text) = verify(&file, &[]);
     assert_eq!(code, 1);
     assert!(text.contains("SHA-256 mismatch: found"), "{text}");
-    // All else is told all the same.
+    // The other checks still report their results.
     assert!(
         text.contains("200 records up to revision 201, 50 keys"),
         "{text}"
@@ -206,7 +207,7 @@ fn a_file_that_claims_terabytes_takes_neither_memory_nor_time() {
     }
 }
 
-/// The budget holds with more keys than the table in memory, which spill to a scratch file.
+/// There are more keys than fit in the in-memory table, so they spill to a scratch file.
 #[rstest]
 #[case::content(&["--level", "content"])]
 #[case::structure(&["--level", "structure"])]

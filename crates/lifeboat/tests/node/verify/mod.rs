@@ -1,4 +1,4 @@
-//! Tests of `verify`.
+//! Tests `verify` with real snapshots, malformed files and torn copies.
 
 mod etcd_versions;
 mod malformed_files;

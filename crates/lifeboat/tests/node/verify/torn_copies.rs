@@ -1,4 +1,5 @@
-//! Copies of the database file of a running member mix several of its states. Nothing may call such a copy proven.
+//! Tests that a torn copy of a running member's database, which mixes several of its states, is
+//! never reported as verified.
 
 use crate::support::node::{lifeboat, list, text, told};
 use serde_json::{Value, json};
@@ -122,7 +123,7 @@ fn an_incomplete_backup_is_kept_and_reported_and_does_not_count() {
         assert_eq!(output.status.code(), Some(1), "{log}");
         assert!(log.contains("retrying the backup: "), "{log}");
         assert!(log.contains(MISSING), "{log}");
-        // They would fill the disk: nothing else removes them.
+        // Only one incomplete backup is retained, or they would fill the disk.
         let listed = list(dir.path());
         assert_eq!(listed.len(), 1, "{listed:?}");
         assert_eq!(listed[0]["verified"], json!(["trailer", "structure"]));

@@ -1,4 +1,4 @@
-//! What the tests on nodes with real kubelets share.
+//! Provides kubeadm clusters with real kubelets, and helpers to operate them.
 
 pub(crate) mod steps;
 
@@ -22,14 +22,14 @@ pub(crate) const NAMESPACE: &str = "etcd-lifeboat";
 /// Where backups are on a node.
 pub(crate) const REPOSITORY: &str = "/var/lib/etcd-auto-backup";
 
-/// Looks until it is so. What a kubelet decides can take minutes.
+/// Polls until `condition` returns a value. Kubelet decisions can take minutes.
 pub(crate) fn wait_until<T>(what: &str, condition: impl FnMut() -> Option<T>) -> T {
     let limit = patience(Duration::from_secs(300));
-    // Each look is often a kubectl.
+    // Each poll often runs kubectl.
     wait_within(limit, Duration::from_millis(500), what, condition)
 }
 
-/// A genuine kubeadm cluster that has the image.
+/// A real kubeadm cluster with the etcd-lifeboat image loaded.
 pub(crate) struct Nodes {
     pub cluster: KubeadmCluster,
     start: Instant,
@@ -74,7 +74,7 @@ impl Nodes {
         }
     }
 
-    /// What happened, for whoever reads the output of a failed test.
+    /// Prints a timestamped progress message.
     pub(crate) fn step(&self, what: &str) {
         println!("{:6.1} s  {what}", self.start.elapsed().as_secs_f64());
     }
@@ -84,7 +84,7 @@ impl Nodes {
         self.node(node).load_image(&self.image(), IMAGE).unwrap();
     }
 
-    /// The file of the image, which is made when it is needed first.
+    /// Returns the image archive, building it on first use.
     fn image(&self) -> PathBuf {
         if let Some(named) = std::env::var_os(requirement::IMAGE) {
             return named.into();
@@ -92,7 +92,8 @@ impl Nodes {
         let file = self.cluster.dir().join("image.tar");
         if !file.exists() {
             let built = Path::new(env!("CARGO_BIN_EXE_etcd-lifeboat"));
-            // Half of it is for debuggers, and each node gets a copy.
+            // Strip the debug information, which is half of the binary, because each node gets a
+            // copy.
             let program = self.cluster.dir().join("etcd-lifeboat");
             let mut strip = Command::new("strip");
             strip.arg("-o").arg(&program).arg(built);
@@ -139,14 +140,14 @@ impl Nodes {
             .then(|| serde_json::from_slice(&output.stdout).unwrap())
     }
 
-    /// What the API server answers.
+    /// Applies the YAML and returns kubectl's output.
     pub(crate) fn apply(&self, yaml: &str) -> String {
         let path = self.cluster.dir().join("applied.yaml");
         std::fs::write(&path, yaml).unwrap();
         self.kubectl_ok(&["apply", "-f", path.to_str().unwrap()])
     }
 
-    /// A command of the program on a person's machine.
+    /// Runs etcd-lifeboat as on the user's machine.
     pub(crate) fn lifeboat(&self, args: &[&str]) -> Output {
         let program = Path::new(env!("CARGO_BIN_EXE_etcd-lifeboat"));
         let mut command = self.cluster.command(program).unwrap();
@@ -174,7 +175,7 @@ impl Nodes {
         });
     }
 
-    /// Waits until the backup servers are like this, everywhere, and ready.
+    /// Waits until all backup servers are ready and their container matches `is_wanted`.
     pub(crate) fn wait_for_servers(&self, is_wanted: impl Fn(&Value) -> bool) {
         let set = ["-n", NAMESPACE, "daemonset", "backup-server-daemon-set"];
         wait_until("all backup servers", || {
@@ -189,7 +190,7 @@ impl Nodes {
         });
     }
 
-    /// The names of the proven backups on a node, the newest first.
+    /// Returns the names of a node's recent backups, newest first.
     pub(crate) fn kept(&self, node: &str) -> Vec<String> {
         let root = self.node(node).root();
         newest(&root.join(REPOSITORY.trim_start_matches('/')))
@@ -204,7 +205,7 @@ impl Nodes {
         })
     }
 
-    /// Waits until the cluster itself says that all nodes have new proven backups.
+    /// Waits until `Backup/default` reports a recent verified backup on all nodes.
     pub(crate) fn wait_until_well(&self, nodes: usize) {
         let has = match nodes {
             1 => "1 node has".to_string(),
@@ -213,7 +214,7 @@ impl Nodes {
         let well = format!("{has} an up-to-date verified backup");
         wait_until(&well, || {
             let (holds, message) = self.stale()?;
-            // Where nothing can be shared there is no history, and this is said.
+            // If backups cannot share blocks, the message also says that tiered retention is off.
             let without_history = format!("{well}; hourly and daily backups are not");
             let is_well = message == well || message.starts_with(&without_history);
             (!holds && is_well).then_some(())
@@ -238,14 +239,14 @@ impl Nodes {
         Some((found["status"] == "True", message))
     }
 
-    /// The pod of the backup server on a node that stays.
+    /// Returns the node's backup server pod, unless it is terminating.
     pub(crate) fn server(&self, node: &str) -> Option<Value> {
         let pods = self.servers(node)?;
         let stays = |pod: &Value| pod["metadata"]["deletionTimestamp"].is_null();
         pods.into_iter().find(stays)
     }
 
-    /// Also pods that still end.
+    /// Includes terminating pods.
     fn servers(&self, node: &str) -> Option<Vec<Value>> {
         let of_node = format!("--field-selector=spec.nodeName={node}");
         let label = ["-n", NAMESPACE, "pods", "-l", "app=etcd-auto-backup"];
@@ -253,7 +254,7 @@ impl Nodes {
         pods["items"].as_array().cloned()
     }
 
-    /// Waits until no backup server is left on a node, none that still ends either.
+    /// Waits until the node has no backup server pod, not even a terminating one.
     pub(crate) fn wait_until_no_server(&self, node: &str) {
         wait_until(&format!("the end of the server on {node}"), || {
             self.servers(node)?.is_empty().then_some(())
@@ -283,13 +284,12 @@ impl Drop for Nodes {
         if !std::thread::panicking() {
             return;
         }
-        // They are gone with it.
+        // Print the events and logs before they are deleted with the cluster.
         println!("{}\n{}", self.cluster.status(), self.events());
         for app in ["etcd-auto-backup", "etcd-lifeboat-operator"] {
             let of = format!("-lapp={app}");
             let logs = ["-n", NAMESPACE, "logs", &of, "--prefix", "--tail=60"];
             println!("{}", told(&self.kubectl(&logs)));
-            // Why the container before this one ended.
             println!(
                 "{}",
                 told(&self.kubectl(&[&logs[..], &["--previous"]].concat()))

@@ -1,4 +1,4 @@
-//! What a story does to its nodes, and what it waits for.
+//! Provides the actions and waits that tests on kubeadm nodes share.
 
 use super::{IMAGE, NAMESPACE, Nodes, REPOSITORY, wait_until};
 use crate::support::node::{lifeboat, pvc, text, told, wait_within};
@@ -65,8 +65,8 @@ pub(crate) fn newest_is_proven(nodes: &Nodes, node: &str) -> Value {
     serde_json::from_slice(&std::fs::read(backup.join("backup.json")).unwrap()).unwrap()
 }
 
-/// Replaces the backup server of a node by the same program in a dynamic build whose clock is wrong: all nodes have one clock here, and
-/// only a library can change it.
+/// Replaces a node's backup server with a dynamically linked build that has a clock offset. All
+/// nodes share one clock, so only a preloaded library can change it.
 pub(crate) fn run_with_wrong_clock(nodes: &Nodes, node: &str, seconds: i64) -> bool {
     let mut libraries = std::fs::read_dir("/usr/lib").unwrap().flatten();
     let library = libraries.find_map(|entry| {
@@ -100,9 +100,9 @@ pub(crate) fn run_with_wrong_clock(nodes: &Nodes, node: &str, seconds: i64) -> b
     true
 }
 
-/// Takes a static pod away, and waits for its end: an API server goes on for half a minute.
+/// Stops a static pod and waits for it to exit, which takes an API server half a minute.
 pub(crate) fn stop_static_pod(nodes: &mut Nodes, name: &str, node: &str) {
-    // containerd knows no containers at first after its start.
+    // containerd lists no containers right after it starts.
     wait_until(&format!("{name} to run"), || {
         let running = nodes.node(node).processes_of(name).ok()?;
         (!running.is_empty()).then_some(())
@@ -114,13 +114,13 @@ pub(crate) fn stop_static_pod(nodes: &mut Nodes, name: &str, node: &str) {
     });
 }
 
-/// How often the backup server on a node was started.
+/// Returns the restart count of a node's backup server.
 pub(crate) fn restarts(nodes: &Nodes, node: &str) -> Option<u64> {
     let pod = nodes.server(node)?;
     pod["status"]["containerStatuses"][0]["restartCount"].as_u64()
 }
 
-/// How often each operator was started again, once all of them run.
+/// Returns each operator's restart count, or `None` unless all are running.
 pub(crate) fn operator_restarts(nodes: &Nodes) -> Option<Vec<u64>> {
     let label = "app=etcd-lifeboat-operator";
     let pods = nodes.get(&["-n", NAMESPACE, "pods", "-l", label])?;
@@ -134,7 +134,8 @@ pub(crate) fn operator_restarts(nodes: &Nodes) -> Option<Vec<u64>> {
     pods["items"].as_array()?.iter().map(restarts).collect()
 }
 
-/// The same, once no operator has ended for longer than one needs to lose the lease.
+/// Like `operator_restarts`, but waits until the counts are stable for longer than it takes to lose
+/// the lease.
 pub(crate) fn settled_operator_restarts(nodes: &Nodes) -> Vec<u64> {
     let mut last: Option<(Vec<u64>, Instant)> = None;
     wait_until("operators that go on", || {
@@ -199,7 +200,7 @@ pub(crate) fn wait_for_pressure(nodes: &Nodes, node: &str, wanted: &str) {
     });
 }
 
-/// A pod of someone else.
+/// An unrelated pod.
 pub(crate) const OTHER_POD: &str = "
 apiVersion: v1
 kind: Pod
@@ -207,7 +208,7 @@ metadata: {name: other, namespace: default}
 spec: {containers: [{name: other, image: registry.k8s.io/pause:3.10.2}]}
 ";
 
-/// What the kernel allows a container.
+/// Returns a container's cgroup memory limit in bytes.
 pub(crate) fn memory_limit(nodes: &Nodes, container: &str) -> u64 {
     let read = "
         path() { sed -n \"s/^[0-9]*:$1://p\" /proc/$pid/cgroup; }
@@ -219,9 +220,11 @@ pub(crate) fn memory_limit(nodes: &Nodes, container: &str) -> u64 {
     printed.trim().parse().unwrap()
 }
 
-/// Takes the memory from one container of a pod, also each time that it was started again, until /run/squeeze is removed. With cgroups of
-/// version 1, the kernel refuses a limit below what is in use (Linux: `mem_cgroup_resize_max` in mm/memcontrol-v1.c). So the limit is lowered
-/// until then, and never raised: the container is killed when it needs more.
+/// Starves a container of memory, across restarts, until `/run/squeeze` is removed.
+///
+/// With cgroup v1, the kernel rejects a limit below the current usage (Linux:
+/// `mem_cgroup_resize_max` in mm/memcontrol-v1.c). The limit is therefore lowered to that point and
+/// never raised, and the container is killed when it needs more.
 pub(crate) fn squeeze_container(nodes: &Nodes, node: &str, container: &str) -> Child {
     let squeeze = "
         touch /run/squeeze

@@ -1,4 +1,4 @@
-//! A clock that a test moves, for backup servers.
+//! Provides a fake clock for backup servers, based on libfaketime.
 
 use super::Agent;
 use jiff::Timestamp;
@@ -14,7 +14,6 @@ const OTHER_SETTINGS: [(&str, &str); 2] = [
     ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
 ];
 
-/// A server whose clock is moved.
 pub(crate) struct Clock {
     library: PathBuf,
     offset: PathBuf,
@@ -29,7 +28,7 @@ impl Clock {
             skip("no library to change a clock: install Debian's faketime");
             return None;
         };
-        // An hour begins, so that what is the first backup of an hour is known.
+        // Start at a full hour, so that the first backup of each hour is predictable.
         let now = unix_seconds();
         let mut clock = Clock {
             library,
@@ -42,18 +41,17 @@ impl Clock {
 
     pub(crate) fn move_by(&mut self, seconds: i64) {
         self.seconds += seconds;
-        // The server must never read half of it.
+        // Replace the file atomically, so that the server never reads a partial offset.
         let new = self.offset.with_extension("new");
         std::fs::write(&new, format!("{:+}\n", self.seconds)).unwrap();
         std::fs::rename(&new, &self.offset).unwrap();
     }
 
-    /// The time on this clock.
     pub(crate) fn now(&self) -> Timestamp {
         Timestamp::from_second(unix_seconds() + self.seconds).unwrap()
     }
 
-    /// What simulated nodes need, so that the programs of an image see this clock.
+    /// Configures a simulated node's image to use this clock.
     pub(crate) fn in_image(&self, image: Image) -> Image {
         const AT: &str = "/clock";
         let name = self.offset.file_name().unwrap().to_str().unwrap();

@@ -1,4 +1,4 @@
-//! What tests break: a member, and a repository with backups of it.
+//! Provides an etcd member and a repository with backups of it.
 
 use super::{backup_once, fill, names, told};
 use std::path::PathBuf;
@@ -8,7 +8,7 @@ use test_support::etcd_server::Server;
 
 pub(crate) struct Stage {
     pub(crate) server: Server,
-    /// Has the repository, and `config` with a file that can go into backups.
+    /// Contains the repository, and a `config` directory with a file to archive.
     pub(crate) dir: TempDir,
     pub(crate) repository: PathBuf,
 }

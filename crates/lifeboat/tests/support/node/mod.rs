@@ -1,4 +1,4 @@
-//! What the tests of a node's backups share.
+//! Provides helpers that run etcd-lifeboat on a node, inspect its backups and fill etcd.
 
 pub(crate) mod clock;
 pub(crate) mod fixture;
@@ -26,7 +26,7 @@ pub(crate) fn text(path: &Path) -> &str {
     path.to_str().unwrap()
 }
 
-/// A slow machine has its time.
+/// Long enough for a slow machine.
 const PATIENCE: Duration = Duration::from_secs(120);
 
 /// A running `backup-server`; dropping it kills it.
@@ -92,7 +92,7 @@ impl Agent {
         log
     }
 
-    /// Asks the agent itself: the status and the body.
+    /// Sends a GET request to the backup server. Returns the status and body.
     pub(crate) fn get(&self, path: &str) -> (u16, String) {
         let log = self.wait_for("metrics on http://");
         let address = log.split("metrics on http://").nth(1).unwrap();
@@ -132,7 +132,7 @@ impl Drop for Agent {
     }
 }
 
-/// A log that goes on where it was.
+/// Opens a log file for appending.
 pub(crate) fn log_file(path: &Path) -> std::fs::File {
     let mut options = std::fs::File::options();
     options.create(true).append(true).open(path).unwrap()
@@ -143,7 +143,7 @@ pub(crate) fn signal(name: &str, pid: &str) {
     assert!(status.unwrap().success(), "{name} {pid}");
 }
 
-/// One request: the status and the body.
+/// Returns the status and body of a GET request.
 pub(crate) fn http_get(address: &str, path: &str) -> (u16, String) {
     use std::io::{Read, Write};
     let mut stream = std::net::TcpStream::connect(address).unwrap();
@@ -162,7 +162,7 @@ pub(crate) fn http_get(address: &str, path: &str) -> (u16, String) {
     )
 }
 
-/// Looks until it is so.
+/// Polls until `condition` returns a value.
 pub(crate) fn wait_until<T>(what: &str, condition: impl FnMut() -> Option<T>) -> T {
     let often = Duration::from_millis(20);
     wait_within(PATIENCE, often, what, condition)
@@ -181,7 +181,7 @@ pub(crate) fn wait_within<T>(
             return value;
         }
         assert!(Instant::now() < deadline, "never came: {what}");
-        // A look is often a kubectl, and would take a processor from what it waits for.
+        // Back off after slow polls, such as kubectl, which take CPU from the awaited process.
         let pause = (look.elapsed() * 4).min(Duration::from_secs(5));
         std::thread::sleep(look_each.max(pause));
     }
@@ -208,7 +208,7 @@ pub(crate) fn of_origin(repository: &Path, origin: &str) -> Vec<Value> {
     all.filter(|entry| entry["origin"] == origin).collect()
 }
 
-/// The names of the newest backups. Others stay longer, as history.
+/// Returns the names of the recent backups, excluding hourly and daily ones.
 pub(crate) fn newest(repository: &Path) -> Vec<String> {
     let is_newest = |entry: &&Value| {
         let origin = entry["origin"].as_str().unwrap_or_default();
@@ -229,7 +229,7 @@ pub(crate) fn names(repository: &Path, kind: &str) -> Vec<String> {
         .collect()
 }
 
-/// Makes one backup of a member, however little space is free.
+/// Builds a command that takes one backup with a minimal free space reserve.
 pub(crate) fn backup_command(server: &Server, repository: &Path, more: &[&str]) -> Command {
     let flags = [
         "cluster-backup",
@@ -250,7 +250,7 @@ pub(crate) fn told(output: &Output) -> String {
     String::from_utf8_lossy(&[output.stdout.as_slice(), &output.stderr].concat()).into_owned()
 }
 
-/// Every backup that is listed is whole on the disk.
+/// Asserts that every listed backup passes `verify`.
 pub(crate) fn assert_all_whole(repository: &Path) {
     for name in names(repository, "backup") {
         let backup = repository.join(&name);
@@ -308,18 +308,19 @@ pub(crate) fn damage_value(repository: &Path, name: &str, value: &[u8]) {
     std::fs::write(&snapshot, bytes).unwrap();
 }
 
-/// Values that no other block of a disk looks like.
+/// Writes pseudorandom values, so that their disk blocks are unique.
 pub(crate) fn fill_with_noise(server: &Server, mib: usize) {
     put_noise(server, mib, 0);
 }
 
-/// The same, and all snapshots have the same bytes from their first MiB to nearly their end. Each snapshot makes etcd commit, which writes to any free page.
+/// Like `fill_with_noise`, but defragments, so that all snapshots are identical from their first
+/// MiB to near their end. Otherwise the commit before each snapshot could write to any free page.
 pub(crate) fn fill_with_packed_noise(server: &Server, mib: usize) {
     fill_with_noise(server, mib);
     server.client().defragment();
 }
 
-/// Replaces these values by others, and every page of the database, so that nothing is as it was in an earlier backup.
+/// Replaces the noise and rewrites every page, so that nothing matches an earlier backup.
 pub(crate) fn renew_noise(server: &Server, mib: usize, seed: u64) {
     put_noise(server, mib, seed);
     let client = server.client();
@@ -359,7 +360,7 @@ spec:
     )
 }
 
-/// A filesystem in memory, of a size of its own.
+/// A tmpfs of limited size.
 pub(crate) struct SmallDisk(pub PathBuf);
 
 impl SmallDisk {
@@ -385,9 +386,9 @@ impl Drop for SmallDisk {
     }
 }
 
-/// How many read transactions of etcd are open; each keeps pages that its database then grows around.
+/// Returns the number of etcd's open read transactions. Each pins pages and so grows the database.
 pub(crate) fn open_reads(server: &Server) -> u64 {
-    // They are counted when one begins, so after a commit.
+    // etcd updates the metric when a read transaction begins, which happens after a commit.
     server.client().put(b"counted", b"");
     std::thread::sleep(Duration::from_millis(200));
     let address = server.endpoint.strip_prefix("http://").unwrap();
@@ -399,7 +400,7 @@ pub(crate) fn open_reads(server: &Server) -> u64 {
     line.trim().parse::<f64>().unwrap() as u64
 }
 
-/// How much of its snapshot a run has written. `list` would take as long as a part of the run.
+/// Returns how many snapshot bytes a run has written. `list` would be too slow for this.
 pub(crate) fn partial_bytes(repository: &Path) -> Option<u64> {
     let mut all = repository.read_dir().ok()?.flatten();
     let partial = all.find(|one| one.file_name().to_string_lossy().starts_with(".partial-"))?;

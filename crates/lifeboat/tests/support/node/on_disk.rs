@@ -1,4 +1,4 @@
-//! Backups of a member whose data is on a disk of the test.
+//! Provides helpers for backing up a member whose data is on a test filesystem.
 
 use super::{backup_once, fill_with_noise, text, told};
 use serde_json::Value;
@@ -24,7 +24,7 @@ pub(crate) fn server_on(version: Option<Version>, disk: &FaultyDisk, mib: usize)
     Some(server)
 }
 
-/// Makes a backup, and returns its record.
+/// Takes a backup and returns its metadata.
 pub(crate) fn backup(server: &Server, repository: &Path, source: &str) -> Value {
     let data_dir = server.data_dir();
     let flags = [
@@ -56,13 +56,13 @@ pub(crate) fn shares(path: &Path) -> bool {
     said.contains("shared")
 }
 
-/// Gives each page of a file a place of its own on the disk.
+/// Fragments a file so that each page has its own extent.
 pub(crate) fn put_in_pieces(path: &Path) {
     const PAGE_BYTES: usize = 4096;
     let content = std::fs::read(path).unwrap();
     let pieces = path.with_extension("pieces");
     let file = std::fs::File::create(&pieces).unwrap();
-    // Behind the end of a file, XFS gives more than what is written.
+    // XFS preallocates extra space for writes past the end of a file.
     file.set_len(content.len() as u64).unwrap();
     // Every second page, and then those between.
     for odd in [0, 1] {

@@ -1,4 +1,4 @@
-//! Restores and the members that start from them.
+//! Provides helpers that run `restore`, start restored members and populate the change log.
 
 use super::{lifeboat, text, told};
 use disk::Disk;
@@ -41,7 +41,8 @@ pub(crate) fn start_restored(
     (Prepared::start(vec![member]).remove(0), result)
 }
 
-/// Takes the newest backup into the change log, as a backup server does. Returns a time that the log then has.
+/// Adds the newest backup to the change log, as a backup server does. Returns a time that the log
+/// covers.
 pub(crate) fn log_backup(repository: &Path) -> String {
     let repository = Repository::open(repository).unwrap();
     let entries = repository.entries().unwrap();
@@ -67,13 +68,14 @@ pub(crate) fn log_backup(repository: &Path) -> String {
     reach.until.to_string()
 }
 
-/// Takes a snapshot into the change log of a repository without backups, as if it was read at a minute.
+/// Adds a snapshot to the change log of a repository without backups, as if it was read `minutes`
+/// after a fixed time.
 pub(crate) fn read_log(repository: &Path, snapshot: &Path, minutes: i64) {
     let log = ChangeLog::of(&Repository::open(repository).unwrap());
     read_log_of(&log, 7, snapshot, minutes);
 }
 
-/// The same for a cluster with this ID.
+/// Like `read_log`, for the given cluster ID.
 pub(crate) fn read_log_of(log: &ChangeLog, cluster_id: u64, snapshot: &Path, minutes: i64) {
     let reading = Reading {
         cluster_id,
@@ -82,7 +84,6 @@ pub(crate) fn read_log_of(log: &ChangeLog, cluster_id: u64, snapshot: &Path, min
     take_into_log(log, snapshot, &reading);
 }
 
-/// The same for any reading.
 pub(crate) fn take_into_log(log: &ChangeLog, snapshot: &Path, reading: &Reading) {
     let snapshot = std::fs::read(snapshot).unwrap();
     let writer = log.writer(Some(1), reading.at, Arc::new(Silent)).unwrap();

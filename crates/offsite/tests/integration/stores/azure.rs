@@ -1,4 +1,4 @@
-//! Azure Blob Storage, by Microsoft's emulator on loopback.
+//! Tests Azure Blob Storage, using the Azurite emulator and mock servers on loopback.
 
 use super::{BACKUPS, Node, open_with};
 use offsite::bucket::credential_audit::Harm;

@@ -1,11 +1,11 @@
-//! A store that refuses to remove some objects, and cannot read some.
+//! Provides a store wrapper that fails selected reads and deletions.
 
 use bytes::Bytes;
 use offsite::store::{Put, Store, StoreError, StoredObject};
 
 pub(crate) struct Broken<F> {
     store: Box<dyn Store + Send>,
-    /// Gets what is done, and the name of the object.
+    /// Takes the operation and the object's name, and returns whether to fail.
     fails: F,
 }
 

@@ -1,4 +1,4 @@
-//! What the provider of a store counts. `docs/how-to/offsite.md` calculates the price from it.
+//! Tests the number of billable requests, from which `docs/how-to/offsite.md` calculates the price.
 
 use super::{BACKUPS, Node, open};
 use disk::progress::Silent;

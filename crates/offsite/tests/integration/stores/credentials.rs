@@ -1,11 +1,11 @@
-//! Where credentials come from. Each service is one of the test.
+//! Tests the sources of AWS credentials, using mock credential services.
 
 use super::open;
 use jiff::{SignedDuration, Timestamp};
 use test_support::http_server::{HttpServer, Request, answer};
 use test_support::object_stores::{ADMINISTRATOR, S3, addresses};
 
-/// As the services of Amazon send them.
+/// Returns credentials in the format of AWS's services.
 fn as_json() -> String {
     let (user, password) = ADMINISTRATOR;
     let expires = Timestamp::now() + SignedDuration::from_hours(1);
@@ -14,7 +14,7 @@ fn as_json() -> String {
     )
 }
 
-/// Puts an object with what a service of the test gives, and returns what the service was asked.
+/// Puts objects with credentials from a mock service, and returns the requests that it received.
 fn put_with(
     service: impl Fn(&mut Request) -> Vec<u8> + Send + Sync + 'static,
     settings: impl Fn(&str) -> Vec<(&'static str, String)>,
@@ -41,7 +41,7 @@ fn a_machine_in_the_cloud_has_a_role_if_a_person_has_chosen_that() {
         },
         |_| Vec::new(),
     );
-    // It is asked once for many objects.
+    // Credentials are fetched once and cached.
     assert!(asked.is_none_or(|asked| asked.len() == 3));
 }
 

@@ -1,4 +1,4 @@
-//! A line between a node and its store that loses, delays, cuts, doubles and changes what is sent.
+//! Tests transfers through a proxy that drops, delays, truncates, duplicates and corrupts traffic.
 
 use super::{BACKUPS, Node, open, open_with};
 use jiff::{SignedDuration, Timestamp};
@@ -17,7 +17,7 @@ use test_support::store_programs::is_used;
 enum Fault {
     /// The store never sees it.
     Lost,
-    /// The store does it, and its answer is lost.
+    /// The store processes the request, but the response is lost.
     AnswerLost,
     /// Only half of the content arrives.
     Cut,
@@ -27,7 +27,7 @@ enum Fault {
     Twice,
     /// Bytes change on the way.
     Changed,
-    /// The store says this instead.
+    /// The response is this error status.
     Busy(u16),
 }
 
@@ -85,7 +85,7 @@ fn whatever_happens_to_a_request_the_copy_is_made_and_comes_back() {
     std::thread::scope(|scope| {
         for fault in FAULTS {
             let server = &server;
-            // It keeps what was changed on its way, and `probe` says so.
+            // SeaweedFS stores data that was corrupted in transit, which `probe` reports.
             if is_used("seaweedfs") && matches!(fault, Fault::Changed) {
                 continue;
             }
@@ -118,7 +118,7 @@ fn copy_with(fault: Fault, index: usize, server: &S3) {
     let store = open_with(&place, &settings, StoreSettings::default());
     let node = Node::new();
     if let Err(error) = node.copy(BACKUPS[0], &*store) {
-        // The store refuses what does not fit its signature. Everything else is done again.
+        // The store rejects a body that does not match its signature. All other faults are retried.
         assert_eq!(fault, Fault::Changed, "{when}: {error}");
         node.copy(BACKUPS[0], &*store).unwrap();
     }
@@ -148,7 +148,7 @@ fn a_copy_comes_back_though_each_object_is_changed_on_its_way_once() {
     let mut settings = server.settings();
     settings.push(("AWS_ENDPOINT_URL", format!("http://{}", line.address)));
     assert_eq!(node.assert_all_come_back(&*open(&settings), "changed"), 1);
-    // Nobody calls it damaged.
+    // No object is marked as corrupt.
     let objects = direct.list(ROOT).unwrap();
     assert!(
         objects

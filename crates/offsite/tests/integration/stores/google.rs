@@ -1,5 +1,5 @@
-//! Google Cloud Storage. No server for tests speaks its protocol, so a store of S3 stands behind a line that translates the few differences:
-//! <https://cloud.google.com/storage/docs/xml-api/overview>
+//! Tests Google Cloud Storage. No test server implements its protocol, so a proxy translates the
+//! few differences for an S3 store: <https://cloud.google.com/storage/docs/xml-api/overview>
 
 use super::{BACKUPS, Node, open_with};
 use offsite::store::StoreSettings;
@@ -23,7 +23,7 @@ fn google(server: &S3, accepts: impl Fn(&str) -> bool + Send + Sync + 'static) -
             let only_new = ("if-none-match".into(), "*".into());
             request.headers.extend([only_new]);
         }
-        // Google's client encodes more of a name than Amazon signs.
+        // Google's client percent-encodes more characters than AWS signatures do.
         let (path, query) = request.what.split_once('?').unwrap_or((&request.what, ""));
         let plain = [("%2F", "/"), ("%2D", "-"), ("%2E", "."), ("%5F", "_")];
         let path = plain
@@ -69,7 +69,7 @@ fn a_key_file_of_google_can_be_the_content_of_a_secret() {
     let Some(server) = S3::start(dir.path()) else {
         return;
     };
-    // The head, the claims and the signature of a token.
+    // A JWT has a header, claims and a signature.
     let store = google(&server, |token| token.split('.').count() == 3);
     let mut openssl = Command::new("openssl");
     let key = openssl.args(["genpkey", "-algorithm", "RSA"]).output();

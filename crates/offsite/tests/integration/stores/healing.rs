@@ -1,4 +1,4 @@
-//! What a store loses, damages or moves to an archive is found, said, and sent again.
+//! Tests that objects that a store loses, corrupts or archives are detected, reported and resent.
 
 use super::broken::Broken;
 use super::{BACKUPS, Node, open_with};
@@ -49,7 +49,7 @@ fn damage(pack: &PathBuf) {
     std::fs::write(pack, bytes).unwrap();
 }
 
-/// What `list` shows of the copies, newest first.
+/// Returns the conditions that `list` shows for the backups, newest first.
 fn shown(store: &dyn Store) -> Vec<Condition> {
     let mut copies = copies(store, &Whose::default()).unwrap();
     conditions(store, &mut copies).unwrap()
@@ -92,7 +92,7 @@ fn a_loss_that_only_a_read_shows_is_known_until_a_read_is_good() {
         copied.health.lost.len()
     };
     assert_eq!(lost(1), 1);
-    // The names and sizes are right, and nobody says anything else.
+    // Without the marker, a listing shows only correct names and sizes.
     let mark = Beside::Damaged.name(pack.to_str().unwrap());
     std::fs::remove_file(mark).unwrap();
     assert_eq!(lost(2), 1);
@@ -115,7 +115,7 @@ fn a_false_note_of_damage_loses_no_copy_if_the_node_can_read() {
         let copied = node.copy(BACKUPS[0], &*store).unwrap();
         assert!(copied.existed && copied.health.lost.is_empty());
     }
-    // Who lists the copies learns it with the next one.
+    // Listings reflect the correction after the next upload.
     node.copy(BACKUPS[1], &*store).unwrap();
     let is_whole = |one: &Condition| matches!(one, Condition::Whole { .. });
     assert!(shown(&*store).iter().all(is_whole));
@@ -172,7 +172,7 @@ fn a_node_that_removes_each_backup_after_its_copy_still_sends_only_changes() {
     let store = directory(&node);
     let lineages = BACKUPS.map(|name| {
         let mut backup = node.backup(name);
-        // Nothing is there to compare it with.
+        // The node has no earlier backup to compare with.
         backup.record.life = Some(name.into());
         let copied = node.copy_of(Timestamp::now(), &backup, &*store).unwrap();
         Key::parse_short(&copied.copy.manifest).unwrap().holder
@@ -204,7 +204,7 @@ fn a_node_that_can_read_believes_no_wrong_note_on_a_manifest() {
     let node = Node::new();
     let store = directory(&node);
     let first = node.copy(BACKUPS[0], &*store).unwrap();
-    // That was all that it reads on this day.
+    // This uses up the node's reads for the day.
     node.copy(BACKUPS[0], &*store).unwrap();
     let note = Beside::Damaged.name(&format!("lifeboat1/{}", first.copy.manifest));
     store.put(&note, "a bad cable".into()).unwrap();
@@ -448,7 +448,7 @@ fn what_a_rule_has_moved_to_an_archive_is_sent_again() {
             return answer;
         }
         let list = String::from_utf8(answer).unwrap();
-        // The answer says how long it is.
+        // Keep the length unchanged to match `Content-Length`.
         let (usual, archived) = (">STANDARD</StorageClass>", ">GLACIER</StorageClass>\n");
         list.replace(usual, archived).into()
     });
@@ -464,13 +464,13 @@ fn what_a_rule_has_moved_to_an_archive_is_sent_again() {
     let first = node.copy_at(now, BACKUPS[0], &*direct).unwrap();
     settings.push(("AWS_ENDPOINT_URL", format!("http://{}", line.address)));
     let store = open_with("s3://backups/a", &settings, locked());
-    // A person can give this name to a tier that is no archive.
+    // An administrator can give this name to a storage class that is not an archive.
     assert!(matches!(shown(&*store)[..], [Condition::Whole { .. }]));
     is_archive.store(true, Ordering::Relaxed);
     assert_eq!(shown(&*store), [Condition::Lost(Loss::Archived)]);
     let copied = node.copy_at(now, BACKUPS[1], &*store).unwrap();
     assert_eq!(copied.health.lost[0].loss, Loss::Archived);
-    // Each new one would go there, too, and be locked for a year.
+    // Each replacement would also be archived, and locked for a year.
     assert!(copied.expires < first.expires);
     assert!(copied.sent_objects > 2, "not only what has changed");
 }

@@ -1,4 +1,4 @@
-//! Copies that nobody can remove before their time.
+//! Tests that Object Lock prevents the deletion of off-site backups before they expire.
 
 use super::{BACKUPS, Node, open_with};
 use offsite::catalog::filter::Whose;
@@ -19,15 +19,15 @@ fn not_even_the_administrator_removes_a_locked_copy() {
         };
         open_with("s3://backups", &server.settings(), settings)
     };
-    // What is locked later needs nothing that is not.
+    // A locked backup must not depend on unlocked objects.
     let unlocked = node.copy(BACKUPS[0], &*store(Lock::None)).unwrap();
     let store = store(Lock::Compliance);
     let locked = node.copy(BACKUPS[1], &*store).unwrap();
-    // Or no copy of this month would be locked for longer than a day.
+    // Otherwise no backup of this month would be locked for longer than a day.
     assert!(locked.expires >= unlocked.expires);
     let pruned = prune(&*store, &Whose::default(), true, false).unwrap();
     assert_eq!((pruned.removed, pruned.kept), (0, 4));
-    // A pack, the manifest, and what all copies need.
+    // The locked objects are a pack, the manifest and its `.needs` object.
     assert_eq!(server.refuses_to_remove(), 3);
     assert_eq!(node.assert_all_come_back(&*store, "locked"), 1);
 }

@@ -1,4 +1,5 @@
-//! Which copy is the latest one, if several servers have one place. etcd gives servers of their own one ID if nobody sets their addresses.
+//! Tests how `latest` is resolved when several servers share a destination. Standalone etcd servers
+//! with default addresses all have the same ID.
 
 use super::{BACKUPS, Node, open_with};
 use offsite::catalog::cluster_backups::of_clusters;
@@ -61,7 +62,7 @@ fn a_compaction_that_removes_the_last_deletion_is_not_taken_for_a_loss() {
 }
 
 impl Node {
-    /// Copies these backups to one place.
+    /// Uploads the backups to one destination and resolves `latest`.
     fn latest_after(&self, backups: &[(&Node, &str)]) -> Latest {
         std::fs::create_dir_all(self.path("store")).unwrap();
         let url = format!("file://{}", self.path("store").display());

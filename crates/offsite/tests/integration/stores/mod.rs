@@ -1,4 +1,5 @@
-//! Copies in an object store, with a real one on loopback, and with all that goes wrong between a node and its store.
+//! Tests off-site backups against real object stores on loopback, including network and store
+//! faults.
 
 mod azure;
 mod broken;
@@ -72,7 +73,7 @@ impl Node {
         chosen(&repository, Some(name)).unwrap()
     }
 
-    /// A later backup with just the data of the first one.
+    /// Creates a later backup with the same data as the first one.
     fn same_again(&self, number: usize) -> Backup {
         let name = format!("2026-12-21_0000{number:02}");
         let first = self.backup(BACKUPS[0]);
@@ -113,7 +114,7 @@ impl Node {
         copy(backup, store, &states, &settings, now, &Silent)
     }
 
-    /// Brings back everything that the store lists, and returns how many copies that are.
+    /// Downloads and verifies every listed backup, and returns their number.
     fn assert_all_come_back(&self, store: &dyn Store, when: &str) -> usize {
         let identities = Identities::read(&self.path("private")).unwrap();
         let listed = copies(store, &Whose::default()).unwrap();
@@ -135,7 +136,7 @@ impl Node {
     }
 }
 
-/// As Kubernetes mounts a Secret, so that tests do not share an environment.
+/// Writes settings as a mounted Secret, so that tests need no environment variables.
 fn secret(settings: &[(&str, String)]) -> TempDir {
     let dir = TempDir::new().unwrap();
     for (name, value) in settings {
@@ -144,7 +145,7 @@ fn secret(settings: &[(&str, String)]) -> TempDir {
     dir
 }
 
-/// A store, and the settings that it reads again.
+/// A store and its credentials directory, which it rereads.
 struct Opened(Box<dyn Store + Send>, TempDir);
 
 impl Deref for Opened {
@@ -179,7 +180,7 @@ fn a_store_is_probed_and_copies_come_back_from_it() {
     };
     let store = open(&server.settings());
     for finding in probe(&*store).findings {
-        // It stores what does not have the SHA-256 that came with it.
+        // SeaweedFS accepts data that does not match its SHA-256.
         if is_used("seaweedfs") && finding.check == "verify checksums" {
             continue;
         }
@@ -245,7 +246,7 @@ fn a_wrong_password_a_missing_bucket_and_a_missing_object_are_named() {
         elsewhere.list("a").err(),
         elsewhere.put("a", "b".into()).err(),
     ] {
-        // It creates the bucket.
+        // SeaweedFS creates the bucket.
         if is_used("seaweedfs") {
             break;
         }

@@ -1,4 +1,4 @@
-//! A default installation on a kubeadm cluster, watched by Prometheus with etcd's own alerts.
+//! Tests that a default installation on a kubeadm cluster fires none of etcd's own alerts.
 
 use crate::server::etcd_alerts::FAILURE_CODES;
 use crate::server::etcd_alerts::prometheus::{Config, Prometheus, require_mixin};

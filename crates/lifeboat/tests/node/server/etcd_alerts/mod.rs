@@ -1,4 +1,4 @@
-//! With default settings, backups and commands trigger no alert of etcd's monitoring mixin.
+//! Tests that, with default settings, backups and commands trigger no alert of etcd's mixin.
 
 mod kubeadm;
 mod prometheus;

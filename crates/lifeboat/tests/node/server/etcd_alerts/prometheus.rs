@@ -1,4 +1,4 @@
-//! A Prometheus server that scrapes etcd members and evaluates the alerts of etcd's mixin.
+//! Runs a Prometheus server that scrapes etcd members and evaluates the alerts of etcd's mixin.
 
 use crate::support::node::{told, wait_until};
 use serde_json::{Value, json};

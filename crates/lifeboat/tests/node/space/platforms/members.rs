@@ -1,4 +1,5 @@
-//! Three members with the listeners of k3s, RKE2 and k0s, each in a network namespace of its own.
+//! Tests `space` on three members with the listeners of k3s, RKE2 and k0s, each in its own network
+//! namespace.
 
 use crate::support::node::{list, text, told, wait_until};
 use crate::support::platform_node::{Node, own_network};

@@ -1,4 +1,4 @@
-//! A full etcd on each platform is found without a flag, and takes writes again.
+//! Tests that `space` finds and frees a full etcd on each platform without connection flags.
 
 mod members;
 
@@ -8,7 +8,7 @@ use rstest::rstest;
 use std::process::Output;
 use test_support::node_trees::Kind;
 
-/// etcd's own key for its configuration on OpenShift.
+/// The key of OpenShift's `Etcd` configuration object.
 const OPENSHIFT_ETCD: &str = "/kubernetes.io/operator.openshift.io/etcds/cluster";
 const DEFRAGMENTATION_IS_OFF: &str =
     r#"{"status":{"conditions":[{"type":"DefragControllerDisabled","status":"True"}]}}"#;
@@ -49,7 +49,7 @@ fn it_is_found_and_takes_writes_again(
         Kind::OpenShift,
         Kind::K3s,
         Kind::Rke2,
-        // Its administrator has turned off its own defragmentation.
+        // The administrator has disabled the platform's defragmentation.
         Kind::OpenShiftSingleNode
     )]
     kind: Kind,
