@@ -1,5 +1,5 @@
-//! Any bytes as a database: the whole check, then HashKV. The metas get a right checksum, since no
-//! fuzzer finds one.
+//! Fuzzes the full database check and HashKV. The meta pages get valid checksums first, since no
+//! fuzzer would find them.
 #![no_main]
 
 use etcd_file::bolt::Bolt;

@@ -1,4 +1,4 @@
-//! Any text as a schedule, at any time: due times go forward, and the last one is not in the future.
+//! Fuzzes schedules: the next due time must be in the future, and the last one must not be.
 #![no_main]
 
 use policy::schedule::cron::Schedule;
@@ -15,7 +15,7 @@ const ZONES: [&str; 6] = [
     "Africa/Casablanca",
 ];
 
-// The first character says when, the second where, the rest is the schedule.
+// The first character selects the time, the second the time zone, and the rest is the schedule.
 fuzz_target!(|data: &str| {
     let mut chars = data.chars();
     let (Some(second), Some(zone)) = (chars.next(), chars.next()) else {

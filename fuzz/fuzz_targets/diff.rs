@@ -1,4 +1,4 @@
-//! Any bytes as a database and its log: the keys can be read and compared with themselves, or there is an error.
+//! Fuzzes reading a database and its WAL: any keyspace that can be read must equal itself.
 #![no_main]
 
 use etcd_file::keyspace::{Fingerprints, LiveKeys, Replayed, compare, read, replay};
@@ -7,7 +7,7 @@ use etcd_lifeboat_fuzz::{fix_checksums, scratch};
 use libfuzzer_sys::fuzz_target;
 use std::ops::ControlFlow;
 
-/// A log of entries with right checksums, from pieces that begin with their length.
+/// Builds a WAL with valid checksums from length-prefixed entries.
 fn log(mut bytes: &[u8]) -> Vec<u8> {
     let mut log = Vec::new();
     let mut crc = 0;

@@ -1,4 +1,4 @@
-//! Any text as an environment file: what is read is names with values that were in it.
+//! Fuzzes the environment file parser: names must be valid, and quoted values must round-trip.
 #![no_main]
 
 use platform::environment_file::parse;
@@ -10,7 +10,7 @@ fuzz_target!(|text: &str| {
     assert!(bytes <= text.len());
     for (name, value) in &found {
         assert!(name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_'));
-        // In single quotes everything is as it is.
+        // Single quotes preserve every character.
         if !value.contains('\'') {
             let quoted = format!("{name}='{value}'\n");
             assert_eq!(parse(&quoted), [(name.clone(), value.clone())]);

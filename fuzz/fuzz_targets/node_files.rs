@@ -1,12 +1,12 @@
-//! Any text as any of the files by which a node's etcd is found: manifests, configurations, units,
-//! environment files.
+//! Fuzzes etcd discovery with arbitrary manifests, configuration files, units and environment
+//! files.
 #![no_main]
 
 use platform::{NodeFiles, find};
 use libfuzzer_sys::fuzz_target;
 use std::io;
 
-/// The first of them that a node has, and those that belong to it.
+/// The files that discovery reads. The simulated node has one of them.
 const PATHS: [&str; 8] = [
     "/etc/kubernetes/manifests/etcd-pod.yaml",
     "/etc/kubernetes/manifests/etcd.yaml",
@@ -26,7 +26,7 @@ struct Node<'t> {
 
 impl NodeFiles for Node<'_> {
     fn read(&self, path: &str) -> io::Result<Option<String>> {
-        // What it names has the same text.
+        // Any other file that the text refers to has the same contents.
         let named = self.text.contains(path) && !PATHS.contains(&path);
         Ok((path == self.path || named).then(|| self.text.into()))
     }
@@ -45,7 +45,7 @@ impl NodeFiles for Node<'_> {
     }
 }
 
-// The first character says which file it is, and whether there are certificates.
+// The first character selects the file, and whether there are certificates.
 fuzz_target!(|data: &str| {
     let Some(first) = data.chars().next() else {
         return;

@@ -1,4 +1,4 @@
-//! Any bytes as a backup's record: read or refused, and what was read is written and read again alike.
+//! Fuzzes the backup metadata parser: anything that parses must round-trip.
 #![no_main]
 
 use policy::metadata::Record;

@@ -1,4 +1,4 @@
-//! Any bytes as the key of a record; what is read says the same when it is written again.
+//! Fuzzes the parser for MVCC record keys: anything that parses must round-trip.
 #![no_main]
 
 use etcd_file::mvcc::RecordKey;

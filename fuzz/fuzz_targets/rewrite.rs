@@ -1,4 +1,4 @@
-//! Any bytes as a database that is changed: what can be changed is whole afterwards, and has the same other keys.
+//! Fuzzes database rewriting: an intact database must stay intact and keep its other keys.
 #![no_main]
 
 use etcd_file::bolt::{Bolt, Entries, Entry, Rewrite, Visitor, check};

@@ -1,4 +1,4 @@
-//! Any bytes as a snapshot with or without its trailer.
+//! Fuzzes the detection and reading of a snapshot's trailer.
 #![no_main]
 
 use etcd_file::snapshot_file::{Trailer, digests};

@@ -1,4 +1,4 @@
-//! Any bytes as the value of a record; all places in it are inside it.
+//! Fuzzes the decoder for MVCC record values: every decoded range must lie within the input.
 #![no_main]
 
 use etcd_file::bolt::Value;

@@ -1,4 +1,5 @@
-//! Any bytes as a log of one or two segments: it ends, and no record is longer than the log.
+//! Fuzzes the WAL reader with one or two segments: it must terminate, and no record may be longer
+//! than the input.
 #![no_main]
 
 use etcd_file::raft::{Segment, WalRecord, read_wal};

@@ -1,13 +1,13 @@
-//! What the fuzz targets share.
+//! Provides helpers for the fuzz targets.
 
 use etcd_file::Scratch;
 
-/// Temporary data in memory.
+/// Creates in-memory scratch space.
 pub fn scratch() -> std::io::Result<Box<dyn Scratch>> {
     Ok(Box::new(Vec::<u8>::new()))
 }
 
-/// Gives both metas a right checksum, since no fuzzer finds one. The second is where pages of 1 KiB have it.
+/// Gives both meta pages a valid checksum, since no fuzzer would find one. Assumes 1 KiB pages.
 pub fn fix_checksums(file: &mut [u8]) {
     fix_checksum(file);
     if let Some(page) = file.get_mut(1024..) {

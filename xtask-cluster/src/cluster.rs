@@ -1,7 +1,7 @@
-//! `cargo xtask cluster`: a real Kubernetes control plane on this machine, that stays until it is told to go.
+//! `cargo xtask cluster` runs a real Kubernetes control plane on this machine.
 //!
-//! A process of its own holds each cluster, and everything in it ends with that process. It is spoken to by a
-//! socket beside what it has written down of itself.
+//! Each cluster is owned by a background process, its holder, and ends with it. Commands reach the
+//! holder through a Unix socket next to its state file.
 
 use crate::holder::{Answer, FaultName, HolderFiles, Request, State, serve};
 use crate::make::{Make, etcd_of, kubernetes_version};
@@ -101,7 +101,6 @@ enum What {
     Hold(Make),
 }
 
-/// Does what is asked.
 pub(crate) fn run(args: Args) -> Result<()> {
     let place = HolderFiles::of(&args.name)?;
     let cluster = args.name.clone();
@@ -110,7 +109,7 @@ pub(crate) fn run(args: Args) -> Result<()> {
         What::Hold(make) => hold(&place, &make),
         What::Down => {
             place.ask(&Request::Down)?;
-            // It lets its lock go when everything of it is gone.
+            // The holder releases its lock once the cluster is torn down.
             File::create(&place.lock)?.lock()?;
             println!("cluster {} is gone", args.name);
             Ok(())
@@ -207,7 +206,7 @@ fn up(name: &str, place: &HolderFiles, make: &Make) -> Result<()> {
     } else {
         options(make)?;
     }
-    // What a holder that was killed has left.
+    // Remove the files that a killed holder left behind.
     for path in [&place.state, &place.socket] {
         let _ = std::fs::remove_file(path);
     }
@@ -243,14 +242,15 @@ fn up(name: &str, place: &HolderFiles, make: &Make) -> Result<()> {
     Ok(())
 }
 
-/// Runs a command in a node instead of this program. Returns why it can't.
+/// Replaces this process with a command inside a node. Returns only on failure.
 fn enter(place: &HolderFiles, node: String, command: &[String]) -> Result<std::io::Error> {
     let pid = place.answer(&Request::Enter { node })?;
     let words: Vec<&str> = command.iter().map(String::as_str).collect();
     Ok(RealNode::command_at(pid.trim(), &words).exec())
 }
 
-/// Runs a program of this machine, instead of this one, that reaches the API server. Returns why it can't.
+/// Replaces this process with a local program that can reach the API server. Returns only on
+/// failure.
 fn exec(place: &HolderFiles, program: &Path, args: &[String]) -> Result<std::io::Error> {
     let state = place.state()?;
     if !state.kubelets {
@@ -266,7 +266,7 @@ fn exec(place: &HolderFiles, program: &Path, args: &[String]) -> Result<std::io:
     Ok(command.args(args).exec())
 }
 
-/// What is asked for, with everything that it needs at hand.
+/// Builds any missing binaries, and returns the options for the requested cluster.
 fn options(make: &Make) -> Result<Options> {
     let version = kubernetes_version(make)?;
     control_plane::provide(version)?;
@@ -294,7 +294,7 @@ fn options(make: &Make) -> Result<Options> {
     })
 }
 
-/// Holds a cluster until it is told to let it go.
+/// Runs a cluster until a `Down` request arrives.
 fn hold(place: &HolderFiles, make: &Make) -> Result<()> {
     let lock = File::create(&place.lock)?;
     lock.try_lock().context("another process holds it")?;

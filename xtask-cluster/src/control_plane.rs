@@ -1,4 +1,4 @@
-//! The programs of a control plane, built from the Go modules of Kubernetes.
+//! Builds the control-plane binaries from the Kubernetes Go modules.
 
 use anyhow::{Context, Result, bail, ensure};
 use std::path::PathBuf;
@@ -6,7 +6,7 @@ use std::process::Command;
 use test_support::kubernetes::binaries::{PROGRAMS, Version, cache_dir, find, in_dir};
 use xtask::command::{output, root, run as run_command};
 
-/// Builds a version, unless it is here.
+/// Builds a version unless it is cached.
 pub(crate) fn provide(version: Version) -> Result<()> {
     if find(version).is_some() {
         return Ok(());
@@ -14,7 +14,7 @@ pub(crate) fn provide(version: Version) -> Result<()> {
     let module: PathBuf = root().join("xtask/kubernetes").join(version.to_string());
     let cache = cache_dir();
     std::fs::create_dir_all(&cache).with_context(|| format!("create {}", cache.display()))?;
-    // What is in the cache appears by one rename, and so is whole.
+    // A single rename publishes the build, so the cache never has a partial one.
     let staging = tempfile::Builder::new()
         .prefix(&format!(".{version}-"))
         .tempdir_in(&cache)?;
@@ -24,7 +24,6 @@ pub(crate) fn provide(version: Version) -> Result<()> {
         go
     };
     let flags = link_flags(version, &full_version(version)?);
-    // Which version the API server takes itself for, and clients with it, is stamped in.
     let packages = PROGRAMS.map(|name| format!("k8s.io/kubernetes/cmd/{name}"));
     run_command(
         go().args(["build", "-mod=readonly", "-trimpath"])
@@ -47,7 +46,7 @@ pub(crate) fn provide(version: Version) -> Result<()> {
     std::fs::rename(staging.path(), &place).with_context(|| place.display().to_string())
 }
 
-/// The version in the Go module, such as `v1.37.2`.
+/// Returns the version that the Go module pins, such as `v1.37.2`.
 pub(crate) fn full_version(version: Version) -> Result<String> {
     let module = root().join("xtask/kubernetes").join(version.to_string());
     let printed = output(Command::new("go").current_dir(module).args([
@@ -62,7 +61,7 @@ pub(crate) fn full_version(version: Version) -> Result<String> {
     Ok(printed.trim().to_string())
 }
 
-/// Programs of Kubernetes take themselves for the version that is stamped in.
+/// Returns the linker flags that set the version that Kubernetes binaries report.
 pub(crate) fn link_flags(version: Version, full: &str) -> String {
     let stamp =
         |name: &str, value: &str| format!("-X k8s.io/component-base/version.{name}={value}");

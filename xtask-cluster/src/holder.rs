@@ -1,4 +1,4 @@
-//! The process that holds a cluster: what it writes down, and how it is spoken to.
+//! Defines the state files and the socket protocol of the holder, the process that owns a cluster.
 
 use anyhow::{Context, Result, ensure};
 use serde::{Deserialize, Serialize};
@@ -38,7 +38,6 @@ impl FaultName {
     }
 }
 
-/// What the holder of a cluster is asked.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Request {
     Down,
@@ -48,20 +47,21 @@ pub(crate) enum Request {
         part: String,
     },
     ExpireWatches,
-    /// The process id of the first process of a node with a kubelet.
+    /// Asks for the PID of the init process of a node with a kubelet.
     Enter {
         node: String,
     },
-    /// How programs of this machine reach the API server on nodes with kubelets: a process id, and a kubeconfig.
+    /// Asks for the PID and the kubeconfig through which local programs reach the API server of a
+    /// cluster with kubelets.
     WayToApiServer,
-    /// One more node with a kubelet.
+    /// Adds a node with a kubelet.
     Join,
 }
 
-/// What it answers: something to print, or what was wrong.
+/// The holder's response: text to print, or an error message.
 pub(crate) type Answer = Result<String, String>;
 
-/// What the holder of a cluster writes down of it.
+/// The contents of the holder's state file.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct State {
     pub(crate) kubeconfig: PathBuf,
@@ -71,7 +71,7 @@ pub(crate) struct State {
     pub(crate) kubelets: bool,
 }
 
-/// Where that is.
+/// The paths of a holder's files.
 pub(crate) struct HolderFiles {
     pub(crate) lock: PathBuf,
     pub(crate) socket: PathBuf,
@@ -103,7 +103,7 @@ impl HolderFiles {
         Ok(serde_json::from_slice(&text)?)
     }
 
-    /// Asks the holder, and prints its answer.
+    /// Sends a request and prints the response.
     pub(crate) fn ask(&self, request: &Request) -> Result<()> {
         print!("{}", self.answer(request)?);
         Ok(())
@@ -120,7 +120,7 @@ impl HolderFiles {
     }
 }
 
-/// Tells that a cluster is ready, and answers until it is told to let it go.
+/// Writes the state file to signal readiness, then serves requests until `Down` arrives.
 pub(crate) fn serve<C>(
     place: &HolderFiles,
     listener: &UnixListener,
@@ -137,7 +137,7 @@ pub(crate) fn serve<C>(
         BufReader::new(stream.try_clone()?).read_line(&mut request)?;
         let mut say = |answer: &Answer| {
             let answer = serde_json::to_string(answer).unwrap_or_default();
-            // Who asked may have gone.
+            // The client may have disconnected.
             let _ = writeln!(stream, "{answer}");
         };
         match serde_json::from_str(&request) {

@@ -1,4 +1,5 @@
-//! What nodes with real kubelets run: built from Go modules, and a few Debian packages that are unpacked and not installed.
+//! Builds the binaries and images for nodes with real kubelets, from Go modules and from a few
+//! Debian packages that are unpacked without being installed.
 
 use crate::control_plane;
 use anyhow::{Context, Result};
@@ -10,7 +11,7 @@ use test_support::real_nodes::kit::{PAUSE, REVISION, nodes_dir, scripts};
 use test_support::real_nodes::{ImageContent, Kit, with_libraries, write_image};
 use xtask::command::{output, root, run as run_command};
 
-/// Beside those of the control plane.
+/// Needed in addition to the control-plane binaries.
 const NODE_PROGRAMS: [&str; 3] = ["kubelet", "kubeadm", "kube-proxy"];
 const IN_CONTAINERS: [&str; 4] = [
     "kube-apiserver",
@@ -18,7 +19,7 @@ const IN_CONTAINERS: [&str; 4] = [
     "kube-scheduler",
     "kube-proxy",
 ];
-/// nft, which kube-proxy calls, with its libraries; and the library of runc.
+/// nft and its libraries for kube-proxy, and libseccomp for runc.
 const PACKAGES: [&str; 7] = [
     "nftables",
     "libnftables1",
@@ -29,7 +30,7 @@ const PACKAGES: [&str; 7] = [
     "libseccomp-dev",
 ];
 
-/// Builds the kit for these versions, unless it is there.
+/// Builds the kit for these versions unless it is cached.
 pub(crate) fn provide(kubernetes: Version, etcd: &Binaries) -> Result<Kit> {
     control_plane::provide(kubernetes)?;
     let binaries = find(kubernetes).context("the programs of the control plane are missing")?;
@@ -50,7 +51,7 @@ pub(crate) fn provide(kubernetes: Version, etcd: &Binaries) -> Result<Kit> {
         )?;
         publish(staging, &place)?;
     }
-    // Scripts are those of this source.
+    // Refresh the scripts even in a cached kit.
     for (name, text) in scripts() {
         write_program(&place.join(name), &text)?;
     }
@@ -68,7 +69,7 @@ fn etcd_version(etcd: &Binaries) -> Result<String> {
         + "-0")
 }
 
-/// The kubelet, kubeadm and kube-proxy.
+/// Builds the kubelet, kubeadm and kube-proxy.
 fn node_programs(version: Version, full: &str) -> Result<PathBuf> {
     let place = nodes_dir().join(format!("kubernetes-{version}"));
     if place.exists() {
@@ -85,7 +86,7 @@ fn node_programs(version: Version, full: &str) -> Result<PathBuf> {
     Ok(place)
 }
 
-/// containerd, runc, network plugins, the pause program, nft and its libraries.
+/// Builds or downloads containerd, runc, the CNI plugins, pause, and nft with its libraries.
 fn runtime() -> Result<PathBuf> {
     let place = nodes_dir().join(format!("runtime{REVISION}"));
     if place.exists() {
@@ -146,7 +147,7 @@ fn runtime() -> Result<PathBuf> {
     Ok(place)
 }
 
-/// Where the libraries of unpacked packages are.
+/// Returns the library directory of the unpacked packages.
 fn library_dir(unpacked: &Path) -> Result<PathBuf> {
     let lib = unpacked.join("usr/lib");
     let mut below = std::fs::read_dir(&lib)?.flatten().map(|entry| entry.path());
@@ -225,7 +226,7 @@ fn fill(
     image("etcd", &versions.etcd_tag, None, programs)?;
     let pause = || vec![(runtime.join("bin/pause"), "pause".to_string())];
     image("pause", PAUSE, Some("/pause"), pause())?;
-    // kubeadm looks for the one of its own version.
+    // kubeadm expects the pause tag that belongs to its own version.
     let wanted = output(Command::new(node_programs.join("kubeadm")).args([
         "config",
         "images",
@@ -263,7 +264,7 @@ fn staging(name: &str) -> Result<tempfile::TempDir> {
         .tempdir_in(&dir)?)
 }
 
-/// What is in the cache appears by one rename, and so is whole.
+/// Publishes with a single rename, so the cache never has a partial build.
 fn publish(staging: tempfile::TempDir, place: &Path) -> Result<()> {
     std::fs::rename(staging.keep(), place).with_context(|| place.display().to_string())
 }

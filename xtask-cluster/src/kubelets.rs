@@ -1,4 +1,4 @@
-//! Clusters with kubelets, for `cargo xtask cluster`.
+//! Runs clusters with real kubelets for `cargo xtask cluster`.
 
 use crate::holder::{Answer, HolderFiles, Request, State, serve};
 use crate::kit;
@@ -9,7 +9,7 @@ use std::time::Instant;
 use test_support::kubernetes::binaries;
 use test_support::real_nodes::{ImageContent, KubeadmCluster, Options, write_image};
 
-/// Holds a cluster with kubelets until it is told to let it go.
+/// Runs a cluster with kubelets until a `Down` request arrives.
 pub(crate) fn hold(place: &HolderFiles, make: &Make) -> Result<()> {
     let start = Instant::now();
     let version = kubernetes_version(make)?;

@@ -1,4 +1,4 @@
-//! Real Kubernetes for the tests: control planes, nodes, and the tools beside them.
+//! `cargo xtask kubernetes` builds the control planes, nodes and tools that the tests use.
 
 use crate::{control_plane, kit};
 use anyhow::{Context, Result};
@@ -18,7 +18,6 @@ pub(crate) struct Args {
     all: bool,
 }
 
-/// `cargo xtask kubernetes`.
 pub(crate) fn run(args: &Args) -> Result<()> {
     let versions = if args.all {
         &VERSIONS[..]
@@ -45,7 +44,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     Ok(())
 }
 
-/// Builds what is beside a cluster; Go itself knows whether there is something to do.
+/// Builds the auxiliary tools. Go skips those that are up to date.
 pub(crate) fn provide_tools() -> Result<()> {
     provide_registry()?;
     for (name, folder, package) in [
@@ -80,7 +79,7 @@ pub(crate) fn provide_tools() -> Result<()> {
             .arg("-o")
             .arg(&place)
             .arg(package);
-        // What takes a minute is shown.
+        // Show the output of the first build, which takes a minute.
         if place.exists() {
             output(&mut go)?;
         } else {
@@ -116,7 +115,7 @@ fn provide_etcd_alerts() -> Result<()> {
     Ok(())
 }
 
-/// Copies them out of the Go module of the Prometheus operator.
+/// Copies the monitoring CRDs from the Prometheus operator's Go module.
 fn provide_monitoring_crds() -> Result<()> {
     const MODULE: &str = "github.com/prometheus-operator/prometheus-operator";
     let dir = download_module("kubernetes/prometheus-operator", MODULE)?;
@@ -130,7 +129,7 @@ fn provide_monitoring_crds() -> Result<()> {
     Ok(())
 }
 
-/// Gets a registry of images from Debian's package, without its installation, which would start it.
+/// Unpacks Debian's image registry. Installing the package would start it.
 fn provide_registry() -> Result<()> {
     let place = tool(REGISTRY);
     if place.exists() {

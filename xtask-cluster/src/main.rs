@@ -1,4 +1,4 @@
-//! The commands of `cargo xtask` that need the Kubernetes libraries. `cargo xtask` starts this program.
+//! Implements the `cargo xtask` commands that need the Kubernetes libraries.
 
 mod cluster;
 mod control_plane;

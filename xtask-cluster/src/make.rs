@@ -1,4 +1,4 @@
-//! Which cluster is asked for: its size, its versions, and what runs in it.
+//! Defines the flags that describe a cluster: its size, versions and images.
 
 use anyhow::{Context, Result};
 use std::path::PathBuf;
@@ -36,7 +36,7 @@ pub(crate) struct Make {
 }
 
 impl Make {
-    /// The flags that ask for the same.
+    /// Converts the settings back to command-line flags.
     pub(crate) fn to_args(&self) -> Vec<String> {
         let mut args = vec![
             format!("--nodes={}", self.nodes),
@@ -55,7 +55,7 @@ impl Make {
         args
     }
 
-    /// What is on the disks of nodes with kubelets.
+    /// Returns the filesystem for the disks of nodes with kubelets.
     pub(crate) fn filesystem(&self) -> Filesystem {
         if self.reflinks {
             Filesystem::XfsWithReflinks
@@ -64,7 +64,7 @@ impl Make {
         }
     }
 
-    /// Names of images, and the program in each.
+    /// Returns the name and the binary of each image.
     pub(crate) fn images(&self) -> Result<Vec<(String, PathBuf)>> {
         let mut images = Vec::new();
         for image in &self.image {

@@ -1,6 +1,8 @@
-//! `cargo xtask cluster measure`: what backups cost a node with a kubelet, and what etcd and the API server notice of them.
+//! `cargo xtask cluster measure` measures what backups cost a node with a kubelet, and how they
+//! affect the latency of etcd and the API server.
 //!
-//! Rounds without backups and with them take turns, under the same load, so that what else the machine does falls on both.
+//! Rounds with and without backups alternate under the same load, so that background noise affects
+//! both equally.
 
 use anyhow::{Context, Result, bail, ensure};
 use cluster_api::resources::Backup;
@@ -86,16 +88,16 @@ impl Probes {
     }
 }
 
-/// What is probed: a write to etcd, and a read that the API server makes from etcd.
+/// Latencies of etcd writes, and of API server reads that go to etcd.
 #[derive(Default)]
 struct Measured {
     put: Probes,
     get: Probes,
-    /// Those of the writes that were made while a backup was being made.
+    /// Only the writes made during a backup run.
     put_in_a_run: Probes,
 }
 
-/// Runs in the network of the node.
+/// Runs the measurement. The caller must be in the node's network namespace.
 pub(crate) fn run(args: &Args, node_process: u32, kubeconfig: &Path) -> Result<()> {
     let pki = pki_of(&PathBuf::from(format!("/proc/{node_process}/root")));
     let connect = || Client::connect_with("https://127.0.0.1:2379", Some(&pki));
@@ -259,7 +261,7 @@ fn key(number: u64) -> Vec<u8> {
     format!("/registry/measure/{number:08}").into_bytes()
 }
 
-/// Marsaglia's xorshift: values that cannot be compressed.
+/// Marsaglia's xorshift generator, for incompressible values.
 struct Random(u64);
 
 impl Random {
@@ -277,7 +279,7 @@ impl Random {
     }
 }
 
-/// What the cgroup of a container and its process say.
+/// A container's resource usage, read from its cgroup and its process.
 #[derive(Clone, Copy)]
 struct Usage {
     cpu_s: f64,
@@ -303,7 +305,7 @@ for id in $(ctr -n k8s.io containers ls -q "labels.\"io.kubernetes.container.nam
     echo $cpu $(awk '/^VmHWM/ { print $2 }' /proc/$pid/status) $peak
 done"#;
 
-/// The sum over all containers of the name on the node.
+/// Sums the usage of all containers with this name on the node.
 fn usage(node_process: u32, container: &str) -> Result<Usage> {
     let words = ["bash", "-c", USAGE, "usage", container];
     let printed = output(&mut RealNode::command_at(&node_process.to_string(), &words))?;
@@ -331,7 +333,7 @@ fn usage(node_process: u32, container: &str) -> Result<Usage> {
     Ok(usage)
 }
 
-/// What containers used while backups were made.
+/// A container's resource usage during the rounds with backups.
 #[derive(Clone, Copy, Default)]
 struct Cost {
     cpu_s: f64,

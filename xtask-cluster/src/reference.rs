@@ -83,7 +83,7 @@ fn wrap(paragraph: &str) -> String {
     lines.join("\n")
 }
 
-/// The table of a part, and one more for each object that is in several of its fields.
+/// Renders the table for `spec` or `status`, plus one for each type that several fields share.
 fn tables(part: &str, fields: &Fields) -> String {
     let mut objects = Vec::new();
     collect_objects("", fields, &mut objects);
@@ -111,7 +111,7 @@ fn table(title: &str, fields: &Fields, shared: &[&Fields]) -> String {
     format!("\n| {title} | Description |\n|---|---|\n{rows}")
 }
 
-/// The schema of a field, or of the items of a list, and what follows its name.
+/// Returns the schema of a field or of its list items, and the suffix for its name.
 fn inner(schema: &JSONSchemaProps) -> (&JSONSchemaProps, &'static str) {
     match &schema.items {
         Some(JSONSchemaPropsOrArray::Schema(items)) => (items, "[]"),
@@ -119,7 +119,7 @@ fn inner(schema: &JSONSchemaProps) -> (&JSONSchemaProps, &'static str) {
     }
 }
 
-/// The fields of an object that are described here. Conditions are Kubernetes' own.
+/// Returns the nested fields to document. Conditions are a standard Kubernetes type.
 fn own_fields<'s>(name: &str, schema: &'s JSONSchemaProps) -> Option<&'s Fields> {
     let fields = inner(schema).0.properties.as_ref();
     fields.filter(|fields| !fields.is_empty() && name != "conditions")

@@ -1,4 +1,4 @@
-//! `cargo xtask cluster stability`: whether the pods of a cluster run for a long time without a restart while backups are made.
+//! `cargo xtask cluster stability` checks that pods do not restart during a long series of backups.
 
 use anyhow::{Context, Result, ensure};
 use k8s_openapi::api::core::v1::Pod;
@@ -16,7 +16,8 @@ pub(crate) struct Args {
     minutes: u64,
 }
 
-/// Counts restarts of our pods and of the control plane. Fails if one of ours was started again, or is not ready at the end.
+/// Counts restarts of etcd-lifeboat and control-plane pods. Fails if an etcd-lifeboat pod restarted
+/// or is not ready at the end.
 pub(crate) fn run(args: &Args, kubectl: impl Fn(&[&str]) -> Result<String>) -> Result<()> {
     let start = Instant::now();
     let before = containers(&kubectl)?;
@@ -74,14 +75,14 @@ struct State {
     ready: bool,
 }
 
-/// What kubectl prints, which is no PodList but a list of anything.
+/// Parses kubectl's output, which is a generic `List` rather than a `PodList`.
 fn pods(printed: &str) -> Result<Vec<Pod>> {
     let mut list: Value = serde_json::from_str(printed).context("the pods")?;
     let items = list.get_mut("items").map(Value::take);
     serde_json::from_value(items.unwrap_or_default()).context("the pods")
 }
 
-/// The containers of our namespace and of the control plane, by namespace and name.
+/// Returns the etcd-lifeboat and control-plane containers by namespace and name.
 fn containers(
     kubectl: &impl Fn(&[&str]) -> Result<String>,
 ) -> Result<BTreeMap<(String, String), State>> {

@@ -1,4 +1,4 @@
-//! Archives that are the same bytes each time: no owner, no time and no name of this machine is in them.
+//! Writes reproducible archives, without owners, timestamps or host names.
 
 use anyhow::Result;
 use flate2::write::GzEncoder;
@@ -39,7 +39,6 @@ fn header(mode: u32, kind: tar::EntryType, size: u64) -> tar::Header {
     header
 }
 
-/// Compresses bytes.
 pub(crate) fn gzip(bytes: &[u8]) -> Result<Vec<u8>> {
     let mut packed: GzEncoder<Vec<u8>> = GzBuilder::new()
         .mtime(0)

@@ -1,4 +1,4 @@
-//! What a program is made of, for tools that look for known faults and for licences: as CycloneDX 1.5 and as SPDX 2.3.
+//! Generates CycloneDX 1.5 and SPDX 2.3 bills of materials for vulnerability and license scanners.
 
 use crate::dependencies::Dependency;
 use crate::source::Source;
@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use std::process::Command;
 use xtask::command::output;
 
-/// Rust's standard library, which no list of crates has. The one for these targets has the C library musl in it.
+/// Rust's standard library, which no crate list includes. For the release targets it bundles musl.
 struct StandardLibrary {
     version: String,
 }
@@ -23,7 +23,7 @@ impl StandardLibrary {
     }
 }
 
-/// As `bom-1.5.schema.json` defines it.
+/// Renders a document that conforms to `bom-1.5.schema.json`.
 pub(crate) fn cyclonedx(dependencies: &[Dependency], sha256: &str) -> Result<String> {
     let component = |dependency: &Dependency| {
         let Dependency { name, version, .. } = dependency;
@@ -68,7 +68,7 @@ pub(crate) fn cyclonedx(dependencies: &[Dependency], sha256: &str) -> Result<Str
     }))
 }
 
-/// As the specification of SPDX 2.3 defines it.
+/// Renders an SPDX 2.3 document.
 pub(crate) fn spdx(dependencies: &[Dependency], sha256: &str, source: &Source) -> Result<String> {
     let std = StandardLibrary::of_this_compiler()?;
     let package = |id: &str, name: &str, version: &str, license: &str, sha256: Option<&str>| {
@@ -108,7 +108,7 @@ pub(crate) fn spdx(dependencies: &[Dependency], sha256: &str, source: &Source) -
             license,
             ..
         } = dependency;
-        // An identifier has letters, digits, points and hyphens.
+        // An identifier may only contain letters, digits, periods and hyphens.
         let id = format!("SPDXRef-{name}-{version}").replace(['_', '+'], "-");
         let mut package = package(&id, name, version, license, dependency.sha256.as_deref());
         if let Some(fields) = package
@@ -148,7 +148,7 @@ pub(crate) fn spdx(dependencies: &[Dependency], sha256: &str, source: &Source) -
         "dataLicense": "CC0-1.0",
         "SPDXID": "SPDXRef-DOCUMENT",
         "name": format!("etcd-lifeboat-{version}"),
-        // It only has to be unique.
+        // The namespace only has to be unique.
         "documentNamespace": format!("https://etcd-lifeboat.invalid/spdx/{sha256}"),
         "creationInfo": {"created": source.time, "creators": ["Tool: etcd-lifeboat-xtask"]},
         "packages": packages,

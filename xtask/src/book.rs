@@ -1,4 +1,4 @@
-//! `cargo xtask book`.
+//! `cargo xtask book` builds the manual with mdBook.
 
 use anyhow::Result;
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! Running other programs.
+//! Runs other programs and locates the workspace's directories.
 
 use anyhow::{Context, Result, bail};
 use std::path::{Path, PathBuf};
@@ -15,7 +15,7 @@ pub fn run(command: &mut Command) -> Result<()> {
     Ok(())
 }
 
-/// Runs a program and gives what it prints; what it says on standard error is in the error.
+/// Runs a program and returns its standard output. On failure, the error has its standard error.
 pub fn output(command: &mut Command) -> Result<String> {
     let shown = shown(command);
     let output = command.output().with_context(|| shown.clone())?;
@@ -29,12 +29,12 @@ pub fn output(command: &mut Command) -> Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// The cargo that runs this.
+/// Returns a command for the Cargo that started this process.
 pub fn cargo() -> Command {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.current_dir(root());
-    // What cargo says of this package to this program would make build scripts run again, and what they
-    // build be built again, each time a person and this program call cargo in turns.
+    // Inheriting Cargo's variables for this package would rerun build scripts, and rebuild their
+    // dependents, whenever the user and xtask take turns calling Cargo.
     for (name, _) in std::env::vars_os() {
         let text = name.to_string_lossy();
         if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
@@ -44,13 +44,13 @@ pub fn cargo() -> Command {
     command
 }
 
-/// The folder of the workspace.
+/// Returns the workspace root.
 pub fn root() -> PathBuf {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
     here.parent().unwrap_or(here).into()
 }
 
-/// Where cargo puts what it builds.
+/// Returns Cargo's target directory.
 pub fn target_dir() -> PathBuf {
     match std::env::var_os("CARGO_TARGET_DIR") {
         Some(dir) => root().join(dir),

@@ -1,4 +1,4 @@
-//! The crates that are linked into the program that ships, and nothing that only helps to build it.
+//! Lists the crates that are linked into the release binary, excluding build-time dependencies.
 
 use anyhow::{Context, Result};
 use serde::Deserialize;
@@ -6,16 +6,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use xtask::command::{cargo, output, root};
 
-/// A crate in the program.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Dependency {
     pub(crate) name: String,
     pub(crate) version: String,
-    /// As SPDX writes it.
+    /// An SPDX license expression.
     pub(crate) license: String,
-    /// Of the crate's file in the registry. Crates of this workspace have none.
+    /// The registry's checksum of the crate. Workspace crates have none.
     pub(crate) sha256: Option<String>,
-    /// Where its sources are on this machine.
+    /// The local directory with the crate's sources.
     pub(crate) sources: PathBuf,
 }
 
@@ -32,9 +31,9 @@ struct Package {
     manifest_path: PathBuf,
 }
 
-/// Those of the program for a target, by name.
+/// Returns the crates linked for a target, sorted by name.
 pub(crate) fn linked(triple: &str) -> Result<Vec<Dependency>> {
-    // `cargo metadata` has the features of the whole workspace, and `cargo tree` those of the program.
+    // `cargo metadata` resolves features for the whole workspace, `cargo tree` for one package.
     let tree = output(cargo().args([
         "tree",
         "--locked",
@@ -80,14 +79,14 @@ fn license(written: Option<&str>) -> String {
     choices.join(" OR ")
 }
 
-/// From a line such as `serde v1.0.228 (*)`.
+/// Parses a line such as `serde v1.0.228 (*)`.
 fn name_and_version(line: &str) -> Option<(String, String)> {
     let (name, rest) = line.split_once(" v")?;
     let version = rest.split(' ').next()?;
     Some((name.into(), version.into()))
 }
 
-/// Of the crates in the lock file that are from a registry.
+/// Returns the checksums of the registry crates in the lock file.
 fn checksums() -> Result<BTreeMap<(String, String), String>> {
     let lock = std::fs::read_to_string(root().join("Cargo.lock"))?;
     let packages = lock.split("[[package]]\n").skip(1);

@@ -1,4 +1,4 @@
-//! Numbers that look random, the same ones each time.
+//! Generates deterministic pseudorandom numbers.
 
 pub(crate) struct Dice(pub(crate) u64);
 

@@ -1,4 +1,4 @@
-//! `cargo xtask dist`: programs that run on any Linux of their architecture, since they need no library.
+//! `cargo xtask dist` builds static binaries that run on any Linux of their architecture.
 
 use crate::bill_of_materials::cyclonedx;
 use crate::dependencies::linked;
@@ -8,16 +8,16 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use xtask::command::{cargo, output, root, run as run_command, target_dir};
 
-/// An architecture that is built for.
+/// A release architecture.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Target {
-    /// As OCI images and Debian name it.
+    /// The name used by OCI images and Debian.
     pub(crate) architecture: &'static str,
     pub(crate) triple: &'static str,
-    /// A compiler that links for it, and the Debian package that has it.
+    /// The compiler that links for this target. It is in the Debian package `package`.
     linker: &'static str,
     package: &'static str,
-    /// What runs its programs on other machines, from Debian's qemu-user-static.
+    /// The emulator from Debian's qemu-user-static that runs this target's binaries.
     emulator: &'static str,
 }
 
@@ -27,7 +27,7 @@ impl Target {
     }
 }
 
-/// All of them; the first is every developer's.
+/// All release targets, with the usual development architecture first.
 pub(crate) const TARGETS: [Target; 2] = [
     Target {
         architecture: "amd64",
@@ -45,13 +45,12 @@ pub(crate) const TARGETS: [Target; 2] = [
     },
 ];
 
-/// A program that was built.
 pub(crate) struct Built {
     pub(crate) target: Target,
     pub(crate) path: PathBuf,
 }
 
-/// Builds for all targets, and says what came of it.
+/// Builds for all targets and prints a summary.
 pub(crate) fn run() -> Result<Vec<Built>> {
     let built = build_for(&TARGETS)?;
     let mut sums = String::new();
@@ -77,19 +76,18 @@ pub(crate) fn run() -> Result<Vec<Built>> {
     Ok(built)
 }
 
-/// As `sha256sum` prints it.
+/// Returns the hex digest, as `sha256sum` prints it.
 pub(crate) fn sha256(bytes: &[u8]) -> String {
     let digest = digest(&SHA256, bytes);
     let hex = digest.as_ref().iter().map(|byte| format!("{byte:02x}"));
     hex.collect()
 }
 
-/// Where what is built goes.
 pub(crate) fn dist_dir() -> PathBuf {
     target_dir().join("dist")
 }
 
-/// Builds for this machine: what is shipped, not what a developer runs.
+/// Builds the release binary for this machine's architecture.
 pub(crate) fn build_here() -> Result<Built> {
     let here = TARGETS
         .into_iter()
@@ -99,7 +97,7 @@ pub(crate) fn build_here() -> Result<Built> {
     built.pop().context("one program for one target")
 }
 
-/// Programs that [`run`] has made in a folder.
+/// Returns the binaries that [`run`] left in a directory.
 pub(crate) fn built_in(dir: &Path) -> Result<Vec<Built>> {
     let take = |target: &Target| {
         let path = dir.join(file_name(target));
@@ -110,7 +108,6 @@ pub(crate) fn built_in(dir: &Path) -> Result<Vec<Built>> {
     TARGETS.iter().map(take).collect()
 }
 
-/// Whether a program is for this machine.
 pub(crate) fn runs_here(built: &Built) -> bool {
     built.target.is_here()
 }
@@ -119,7 +116,7 @@ fn file_name(target: &Target) -> String {
     format!("etcd-lifeboat-linux-{}", target.architecture)
 }
 
-/// One call of cargo for all of them: the last step of each takes minutes of one processor.
+/// Builds all targets in one Cargo call, since each one's last step takes minutes on a single core.
 fn build_for(targets: &[Target]) -> Result<Vec<Built>> {
     let dist_dir = dist_dir();
     std::fs::create_dir_all(&dist_dir)?;
@@ -128,7 +125,7 @@ fn build_for(targets: &[Target]) -> Result<Vec<Built>> {
     for target in targets {
         compile_for(&mut build, target)?;
     }
-    // For `--version`. An archive of the sources has no git.
+    // For `--version`. A source archive has no Git history.
     if let Ok(commit) = commit() {
         build.env("ETCD_LIFEBOAT_COMMIT", commit);
     }
@@ -141,10 +138,10 @@ fn build_for(targets: &[Target]) -> Result<Vec<Built>> {
         let from = target_dir()
             .join(target.triple)
             .join("release/etcd-lifeboat");
-        // One that still runs cannot be overwritten.
+        // A running binary cannot be overwritten.
         let _ = std::fs::remove_file(&path);
         std::fs::copy(&from, &path).with_context(|| from.display().to_string())?;
-        // Cargo leaves the symbols in a program whose package has a profile of its own: a quarter of its size.
+        // Cargo keeps the symbols, a quarter of the size, when the package has its own profile.
         let strip = target.linker.replace("gcc", "strip");
         run_command(Command::new(strip).arg(&path))?;
         check_static(&path)?;
@@ -154,7 +151,7 @@ fn build_for(targets: &[Target]) -> Result<Vec<Built>> {
     targets.iter().map(take).collect()
 }
 
-/// The commit that is built, with `-dirty` if files were changed since.
+/// Returns the current commit, with `-dirty` if there are uncommitted changes.
 fn commit() -> Result<String> {
     let describe = [
         "describe",
@@ -167,7 +164,7 @@ fn commit() -> Result<String> {
     Ok(commit.trim().to_string())
 }
 
-/// Makes a command of cargo compile for a target, whose standard library it gets.
+/// Configures a Cargo command for a target, and installs the target's standard library if needed.
 fn compile_for(cargo: &mut Command, target: &Target) -> Result<()> {
     let Target {
         architecture,
@@ -200,13 +197,13 @@ fn has_standard_library(triple: &str) -> bool {
     files.is_some_and(|files| files.flatten().any(is_std))
 }
 
-/// Makes a command of cargo compile for the other architecture.
+/// Configures a Cargo command to cross-compile for the other architecture.
 pub(crate) fn compile_for_the_other(cargo: &mut Command) -> Result<()> {
     let other = TARGETS.iter().find(|target| !target.is_here());
     compile_for(cargo, other.context("only one architecture")?)
 }
 
-/// The same program comes out wherever it is built: no path of the machine is in it.
+/// Remaps local paths, so that the build is reproducible on any machine.
 fn rust_flags() -> String {
     format!(
         "-C target-feature=+crt-static --remap-path-prefix={}=/cargo --remap-path-prefix={}=/etcd-lifeboat",
@@ -220,7 +217,7 @@ fn cargo_home() -> PathBuf {
     std::env::var_os("CARGO_HOME").map_or_else(home, PathBuf::from)
 }
 
-/// What the program says of itself, where it can be run.
+/// Reports the binary's `--version` output, if it runs natively or under emulation.
 fn runs(program: &Built) -> Option<String> {
     let version = |command: &mut Command| output(command.arg("--version")).ok();
     let here = version(&mut Command::new(&program.path));
@@ -229,7 +226,7 @@ fn runs(program: &Built) -> Option<String> {
     Some(format!("says {}", said.trim()))
 }
 
-/// A static program asks for no loader and no library.
+/// Checks that a binary needs neither a dynamic loader nor shared libraries.
 fn check_static(path: &Path) -> Result<()> {
     let listing = output(
         Command::new("readelf")

@@ -1,7 +1,8 @@
-//! Real etcd for the tests.
+//! Provides real etcd binaries for the tests.
 //!
-//! What is on the machine is taken as it is. Else 3.4 and 3.5 come from Debian's packages, unpacked into
-//! the cache and not installed, and 3.6 and 3.7 are built from the Go modules beside this crate.
+//! Binaries that are already installed are used as they are. Otherwise 3.4 and 3.5 are unpacked
+//! from Debian's packages into the cache, and 3.6 and 3.7 are built from the Go modules in
+//! `xtask/etcd`.
 
 use crate::command::{output, root, run as run_command};
 use anyhow::{Context, Result, bail};
@@ -13,7 +14,7 @@ use test_support::etcd_binaries::{
 
 const DEBIAN_KEYRING: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
 
-/// `cargo xtask etcd`.
+/// Runs `cargo xtask etcd`.
 pub fn run() -> Result<()> {
     let missing = provide();
     for version in VERSIONS {
@@ -27,7 +28,7 @@ pub fn run() -> Result<()> {
     }
 }
 
-/// Gets all versions that are missing. Returns those that could not be had, and why.
+/// Provides all missing versions, and returns an error message for each one that failed.
 pub fn provide() -> Vec<String> {
     let get = |version: &Version| {
         let error = provide_version(*version).err()?;
@@ -40,7 +41,7 @@ pub fn provide() -> Vec<String> {
     missing
 }
 
-/// Builds etcd's own reader of logs, which the release of 3.6 has.
+/// Builds `etcd-dump-logs`, etcd's WAL reader, from the 3.6 sources.
 fn provide_dump_logs() -> Result<()> {
     let program = dump_logs();
     if program.is_file() {
@@ -53,13 +54,13 @@ fn provide_dump_logs() -> Result<()> {
     std::fs::rename(&built, &program).with_context(|| format!("rename to {}", program.display()))
 }
 
-/// Gets one version, the one that is had most quickly, unless there is one already.
+/// Returns any available version, or else provides the one that is quickest to get.
 pub fn provide_one() -> Result<Binaries> {
     if let Some(binaries) = VERSIONS.into_iter().rev().find_map(find) {
         return Ok(binaries);
     }
     let mut problems = Vec::new();
-    // Packages first: the others are built.
+    // Try the packaged versions first, since the others must be built.
     for version in [Version(3, 5), Version(3, 4), Version(3, 6)] {
         match provide_version(version) {
             Ok(()) => return find(version).context("the etcd that was fetched is missing"),
@@ -80,7 +81,7 @@ fn provide_version(version: Version) -> Result<()> {
     }
 }
 
-/// A folder beside its final place, so that what is in the cache is whole.
+/// Creates a staging directory in the cache, so that a version is published with one rename.
 fn staging(version: Version) -> Result<tempfile::TempDir> {
     let cache = cache_dir();
     std::fs::create_dir_all(&cache).with_context(|| format!("create {}", cache.display()))?;
@@ -115,7 +116,7 @@ fn from_debian(version: Version, suite: &str) -> Result<()> {
         format!("deb {signed_by}{site} {suite} main\n"),
     )?;
     std::fs::create_dir_all(dir.join("lists/partial"))?;
-    // An apt of its own: nothing of the machine's is changed.
+    // Use a private apt state, to leave the machine's unchanged.
     let apt = |program: &str| {
         let mut command = Command::new(program);
         let own = |option: &str, name: &str| format!("{option}={}", dir.join(name).display());
@@ -149,7 +150,7 @@ fn from_debian(version: Version, suite: &str) -> Result<()> {
     publish(&root.join("usr/bin"), version)
 }
 
-/// Where this machine gets Debian's packages from.
+/// Returns the URL of this machine's Debian mirror.
 pub fn debian_site() -> Result<String> {
     let targets = output(Command::new("apt-get").args([
         "indextargets",

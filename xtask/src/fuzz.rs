@@ -1,4 +1,4 @@
-//! `cargo xtask fuzz`.
+//! `cargo xtask fuzz` runs the fuzz targets.
 
 use anyhow::{Context, Result};
 use std::process::Command;
@@ -30,7 +30,7 @@ const TARGETS: [&str; 11] = [
 /// Above this a target counts as a leak; etcd-file promises less.
 const MEMORY_LIMIT_MIB: u64 = 512;
 
-/// Runs each target for its time; the first crash ends it.
+/// Runs each target for the given time, and stops at the first crash.
 pub(crate) fn run(args: &Args) -> Result<()> {
     for target in TARGETS {
         if args.target.as_deref().is_some_and(|only| only != target) {

@@ -1,5 +1,5 @@
-//! `cargo xtask image`: an OCI image from scratch that holds the program and nothing else, for all
-//! architectures, the same bytes each time. (The formats are those of the OCI image specification 1.1.)
+//! `cargo xtask image` builds a reproducible multi-architecture image from scratch, following the
+//! OCI image specification 1.1.
 
 use crate::archive::{Archive, gzip};
 use crate::dist::{self, Built};
@@ -13,10 +13,9 @@ use std::process::Command;
 use xtask::command::{output, root, run as run_command};
 
 const LAYER: &str = "application/vnd.oci.image.layer.v1.tar+gzip";
-/// Who runs the program, unless a pod names another user: nobody. Pods that read files of a node name root.
+/// The default user is nobody. Pods that read a node's files override it with root.
 const USER: &str = "65534:65534";
 
-/// Makes it for all architectures.
 pub(crate) fn run() -> Result<()> {
     let programs = dist::run()?;
     let path = dist::dist_dir().join("etcd-lifeboat.oci.tar");
@@ -32,7 +31,7 @@ pub(crate) fn run() -> Result<()> {
     Ok(())
 }
 
-/// Makes it as it ships, for this machine's architecture only, and returns where it is.
+/// Builds the release image for this machine's architecture only, and returns its path.
 pub(crate) fn for_this_machine() -> Result<PathBuf> {
     let program = dist::build_here()?;
     let architecture = program.target.architecture;
@@ -42,7 +41,7 @@ pub(crate) fn for_this_machine() -> Result<PathBuf> {
     Ok(path)
 }
 
-/// Makes it of these programs and the licences of what is in them, and returns its digest.
+/// Builds an image from the binaries and their license texts, and returns its digest.
 pub(crate) fn make(programs: &[Built], licenses: &str, path: &Path) -> Result<String> {
     let source = Source::read()?;
     let mut image = ImageLayout::default();
@@ -64,19 +63,19 @@ pub(crate) fn make(programs: &[Built], licenses: &str, path: &Path) -> Result<St
     Ok(digest)
 }
 
-/// The first tool for [`check`] that this machine does not have.
+/// Returns a message about the first missing tool that [`check`] needs.
 fn missing_tool() -> Option<String> {
     let is_missing = |tool: &&str| Command::new(tool).arg("--version").output().is_err();
     let missing = ["skopeo", "umoci"].into_iter().find(is_missing)?;
     Some(format!("no {missing}, install Debian's {missing}"))
 }
 
-/// Checks that tools of others find in the image what was put into it.
+/// Checks that skopeo and umoci unpack the same binaries that went into the image.
 fn check(image: &Path, programs: &[Built]) -> Result<()> {
     let dir = tempfile::tempdir()?;
     for program in programs {
         let architecture = program.target.architecture;
-        // skopeo takes the image of the architecture, and compares every digest on the way.
+        // skopeo selects the architecture's image and verifies every digest.
         let layout = dir.path().join(format!("{architecture}-layout"));
         let copy = format!("oci:{}:latest", layout.display());
         run_command(
@@ -114,7 +113,7 @@ fn check(image: &Path, programs: &[Built]) -> Result<()> {
     Ok(())
 }
 
-/// Adds the image of an architecture, and gives its descriptor.
+/// Adds the image for one architecture, and returns its descriptor.
 fn add(
     image: &mut ImageLayout,
     architecture: &str,
@@ -161,8 +160,8 @@ fn add(
     Ok(descriptor)
 }
 
-/// What is in the image: the program, the licences where OpenShift's certification looks for them, and a place for scratch files where
-/// nobody names another.
+/// Builds the only layer: the binary, the licenses where OpenShift certification expects them, and
+/// a default directory for scratch files.
 fn layer(program: &[u8], licenses: &str) -> Result<Vec<u8>> {
     let mut layer = Archive::new(Vec::new());
     layer.file("etcd-lifeboat", 0o755, program)?;

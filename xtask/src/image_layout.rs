@@ -1,4 +1,4 @@
-//! The layout in which images are files: blobs by their digests, and an index. (OCI image specification 1.1.)
+//! Writes OCI image layouts (image specification 1.1): blobs named by digest, and an index.
 
 use crate::archive::Archive;
 use crate::dist::sha256;
@@ -16,7 +16,7 @@ pub(crate) const CONFIG: &str = "application/vnd.oci.image.config.v1+json";
 pub(crate) struct ImageLayout(BTreeMap<String, Vec<u8>>);
 
 impl ImageLayout {
-    /// Adds bytes, and gives their descriptor.
+    /// Adds a blob and returns its descriptor.
     pub(crate) fn blob(&mut self, media_type: &str, bytes: Vec<u8>) -> Value {
         let digest = digest(&bytes);
         let size = bytes.len();
@@ -24,7 +24,7 @@ impl ImageLayout {
         json!({"mediaType": media_type, "digest": digest, "size": size})
     }
 
-    /// Writes an archive whose image is this descriptor, with this name.
+    /// Writes an archive whose index lists the descriptor `image` under `name`.
     pub(crate) fn write(&self, path: &Path, mut image: Value, name: &str) -> Result<()> {
         if let Some(fields) = image.as_object_mut() {
             let name = json!({"org.opencontainers.image.ref.name": name});

@@ -1,6 +1,6 @@
-//! What the commands for developers share.
+//! Provides the code that the development tasks share.
 //!
-//! Commands that need the libraries for Kubernetes are in `xtask-cluster`, which is built only when one of them runs.
+//! Tasks that need the Kubernetes libraries are in `xtask-cluster`, which is only built on demand.
 
 pub mod command;
 pub mod etcd;

@@ -1,4 +1,4 @@
-//! The licences of all that is in the program, in one file. Their texts are those of the sources themselves.
+//! Collects the license texts of all linked libraries from their sources into one file.
 
 use crate::dependencies::{Dependency, linked};
 use crate::dist::Built;
@@ -9,10 +9,10 @@ use std::path::Path;
 use std::process::Command;
 use xtask::command::output;
 
-/// How the names of such files begin.
+/// The prefixes of license file names.
 const NAMES: [&str; 5] = ["license", "licence", "copying", "notice", "unlicense"];
 
-/// Of all that these programs have in them.
+/// Returns the license texts of everything linked into these binaries.
 pub(crate) fn of(programs: &[Built]) -> Result<String> {
     let mut all = BTreeSet::new();
     for built in programs {
@@ -21,11 +21,11 @@ pub(crate) fn of(programs: &[Built]) -> Result<String> {
     texts(&all)
 }
 
-/// Each text once, below the names of those that have it. What has no text in its sources is named first.
+/// Renders each text once, below the crates that use it. Crates without a text are listed first.
 pub(crate) fn texts(dependencies: &BTreeSet<Dependency>) -> Result<String> {
     let mut by_text: BTreeMap<String, Vec<String>> = BTreeMap::new();
     let mut missing = vec!["musl: MIT".to_string()];
-    // Those of this workspace have the licence of this project.
+    // Workspace crates are under this project's license.
     for dependency in dependencies.iter().filter(|one| one.sha256.is_some()) {
         let name = format!("{} {}", dependency.name, dependency.version);
         let texts = files(&dependency.sources)?;
@@ -81,7 +81,7 @@ fn files(dir: &Path) -> Result<Vec<String>> {
     Ok(texts)
 }
 
-/// The notices that the compiler has beside its standard library, without their markup.
+/// Returns the toolchain's copyright notices for the standard library, without HTML markup.
 fn standard_library() -> Result<String> {
     let sysroot = output(Command::new("rustc").args(["--print", "sysroot"]))?;
     let path = Path::new(sysroot.trim()).join("share/doc/rust/COPYRIGHT-library.html");

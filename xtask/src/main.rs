@@ -1,4 +1,4 @@
-//! Commands for the developers of etcd-lifeboat.
+//! Implements `cargo xtask`, the development tasks for etcd-lifeboat.
 
 mod archive;
 mod bench;
@@ -92,7 +92,7 @@ fn in_cluster_crate(name: &str, passed: &Passed) -> anyhow::Result<()> {
         .args(&passed.args)
         .current_dir(std::env::current_dir()?)
         .status()?;
-    // It has said why.
+    // The child has already printed any error.
     std::process::exit(status.code().unwrap_or(1));
 }
 

@@ -1,14 +1,13 @@
-//! What the program writes about itself: its manual pages, and what shells complete.
+//! Runs the built binary to generate its man pages and shell completions.
 
 use crate::dist::{self, Built};
 use anyhow::{Context, Result};
 use std::process::Command;
 use xtask::command::output;
 
-/// A file of a package: its name there, and its content.
+/// A file's name and contents.
 pub(crate) type File = (String, Vec<u8>);
 
-/// The manual pages, by their file names.
 pub(crate) fn pages(programs: &[Built]) -> Result<Vec<File>> {
     let dir = tempfile::tempdir()?;
     output(program(programs)?.arg("man-pages").arg(dir.path()))?;
@@ -22,7 +21,7 @@ pub(crate) fn pages(programs: &[Built]) -> Result<Vec<File>> {
     Ok(pages)
 }
 
-/// The scripts for shells, by the file names that the shells look for.
+/// Returns the completion scripts under the file names that the shells expect.
 pub(crate) fn completions(programs: &[Built]) -> Result<Vec<File>> {
     let script = |(shell, name): (&str, &str)| {
         let script = output(program(programs)?.args(["completions", shell]))?;
@@ -36,7 +35,7 @@ pub(crate) fn completions(programs: &[Built]) -> Result<Vec<File>> {
     names.into_iter().map(script).collect()
 }
 
-/// The one that runs on this machine.
+/// Returns a command for the binary that runs on this machine.
 pub(crate) fn program(programs: &[Built]) -> Result<Command> {
     let mut here = programs.iter().filter(|built| dist::runs_here(built));
     let built = here.next().context("no program for this machine")?;

@@ -1,5 +1,7 @@
-//! Packages for Debian and for systems with RPM, the same bytes each time. Both formats are written here, so that this needs no tools of
-//! a distribution and no root. What the packages run on a machine is in `deploy/packages`.
+//! Builds reproducible Debian and RPM packages.
+//!
+//! Both formats are written directly, so neither distribution tools nor root are needed. The
+//! maintainer scripts are in `deploy/packages`.
 
 mod deb;
 mod package;
@@ -13,7 +15,6 @@ use anyhow::{Context, Result};
 use package::{Content, NAME, Package, PackedFile, Role, ZSH, from_sources};
 use std::path::{Path, PathBuf};
 
-/// `cargo xtask packages`.
 pub(crate) fn run() -> Result<()> {
     let programs = dist::run()?;
     for path in make(&programs, &licenses::of(&programs)?, &dist::dist_dir())? {
@@ -22,7 +23,7 @@ pub(crate) fn run() -> Result<()> {
     Ok(())
 }
 
-/// Makes the packages of all programs in a directory, with the licences of what is in them, and returns their paths.
+/// Writes both packages for each binary to `out`, and returns their paths.
 pub(crate) fn make(programs: &[Built], licenses: &str, out: &Path) -> Result<Vec<PathBuf>> {
     let texts = texts(programs)?;
     let mut made = Vec::new();
@@ -45,7 +46,7 @@ fn pack(
     let program = PackedFile::new("/usr/bin/etcd-lifeboat", Role::Usual, program);
     let time: jiff::Timestamp = Source::read()?.time.parse()?;
     let package = Package {
-        // For both formats, what follows a `~` is older: a candidate comes before its release.
+        // In both formats `~` sorts first, so a release candidate precedes its release.
         version: &version.replace('-', "~"),
         architecture: built.target.architecture,
         time: time.as_second().try_into()?,
@@ -60,9 +61,9 @@ fn pack(
     Ok([write(deb::write(&package)?)?, write(rpm::write(&package)?)?])
 }
 
-/// All but the program. They are the same for each architecture.
+/// Returns all files except the binary. They are the same for every architecture.
 fn texts(programs: &[Built]) -> Result<Vec<PackedFile>> {
-    // `/usr/local` is for what people install by hand.
+    // `/usr/local` is reserved for manual installations.
     let unit = from_sources("deploy/systemd/etcd-lifeboat.service")?;
     let unit = unit.replace("/usr/local/bin/", "/usr/bin/");
     let unit_path = "/usr/lib/systemd/system/etcd-lifeboat.service";

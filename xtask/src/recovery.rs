@@ -1,4 +1,4 @@
-//! `cargo xtask recovery`: damages a member at random and follows the advice, for many seeds.
+//! `cargo xtask recovery` corrupts a member at random and follows the advice, for many seeds.
 
 use anyhow::Result;
 use std::path::PathBuf;

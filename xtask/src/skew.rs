@@ -1,4 +1,4 @@
-//! `cargo xtask skew`: this version beside another one, built from a commit.
+//! `cargo xtask skew` tests this version together with another one, built from a commit.
 
 use anyhow::{Context, Result};
 use std::process::Command;
@@ -11,7 +11,7 @@ pub(crate) struct Args {
     with: String,
 }
 
-/// Builds the other version, and runs the tests that want two.
+/// Builds the other version, and runs the tests that need two versions.
 pub(crate) fn run(args: &Args) -> Result<()> {
     let git = || {
         let mut git = Command::new("git");

@@ -1,5 +1,6 @@
-//! `cargo xtask soak`: backup servers for a long time, on a cluster that is disturbed all the while, or one that
-//! is killed over and over. What was made is checked by what was written to etcd, not by what the servers say.
+//! `cargo xtask soak` runs backup servers for a long time while disrupting etcd or repeatedly
+//! killing a server. Backups are checked against the writes that etcd acknowledged, not against the
+//! servers' own reports.
 
 use crate::dice::Dice;
 use crate::{dist, soak_file, soak_torn};
@@ -59,7 +60,6 @@ enum What {
     },
 }
 
-/// Runs one of them, and prints what came of it.
 pub(crate) fn run(args: &Args) -> Result<()> {
     let missing = etcd::provide();
     let binaries = VERSIONS.into_iter().rev().find_map(find);
@@ -80,10 +80,10 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     }
 }
 
-/// What the cluster acknowledged, and when.
+/// The time and the revision of each acknowledged write.
 type Acknowledged = Arc<Mutex<Vec<(Timestamp, i64)>>>;
 
-/// Writes all the time, and notes what was acknowledged.
+/// Writes continuously, and records what was acknowledged.
 struct Writer {
     stop: Arc<AtomicBool>,
     thread: Option<std::thread::JoinHandle<()>>,
@@ -109,7 +109,7 @@ impl Writer {
                         }
                         std::thread::sleep(Duration::from_millis(10));
                     }
-                    // Its member is down just now.
+                    // The member is down.
                     None => std::thread::sleep(Duration::from_millis(200)),
                 }
             }
@@ -143,7 +143,7 @@ impl Drop for Writer {
     }
 }
 
-/// A server of ours; dropping it kills it.
+/// A backup server process that is killed on drop.
 struct Agent(Child);
 
 impl Agent {
@@ -178,7 +178,6 @@ impl Agent {
         Ok(Agent(child))
     }
 
-    /// Memory that it holds now, in KiB.
     fn resident_kib(&self) -> Option<u64> {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.0.id())).ok()?;
         let line = status
@@ -209,7 +208,7 @@ fn backups(repository: &Path) -> Vec<String> {
     names
 }
 
-/// Whether a backup is whole; nothing if retention has removed it meanwhile.
+/// Fails if a backup is corrupt. Returns `None` if retention has removed it meanwhile.
 fn is_whole(lifeboat: &Path, backup: &Path) -> Result<Option<()>> {
     let output = Command::new(lifeboat).arg("verify").arg(backup).output()?;
     if !backup.exists() {
@@ -233,7 +232,7 @@ fn disk_kib(path: &Path) -> u64 {
         .unwrap_or_default()
 }
 
-/// The largest of the first and of the last quarter.
+/// Returns the maximum of the first quarter and of the last quarter.
 fn quarters(values: &[u64]) -> (u64, u64) {
     let quarter = (values.len() / 4).max(1);
     let largest = |part: Option<&[u64]>| part.and_then(|part| part.iter().max()).copied();
@@ -357,7 +356,8 @@ fn soak_runs(binaries: &Binaries, lifeboat: &Path, runs: u64) -> Result<()> {
     Ok(())
 }
 
-/// Whether the record is still there; an error if its backup misses what was acknowledged before.
+/// Fails if a backup lacks a write that was acknowledged before it started. Returns `false` if the
+/// backup is gone.
 fn holds_what_was_acknowledged(backup: &Path, writer: &Writer) -> Result<bool> {
     // It may have been removed since it was listed.
     let Ok(json) = std::fs::read(backup.join("backup.json")) else {
@@ -402,7 +402,7 @@ fn disturb(server: &mut Server, binaries: &Binaries, dice: &mut Dice) -> &'stati
     }
 }
 
-/// Why runs failed, with how often.
+/// Counts the failed backup runs by reason.
 fn reasons(log: &str) -> BTreeMap<String, u64> {
     let mut reasons = BTreeMap::new();
     for line in log.lines().filter(|line| line.contains("backup failed")) {
@@ -445,7 +445,7 @@ fn soak_kills(binaries: &Binaries, lifeboat: &Path, kills: u64) -> Result<()> {
         in_mid_run += u64::from(hidden.iter().any(|name| name.starts_with(".partial-")));
         while_removing += u64::from(hidden.iter().any(|name| name.starts_with(".removing-")));
         let now = backups(&repository);
-        // What is gone was replaced: three are kept.
+        // Every removed backup must have been replaced, since three are retained.
         let new = now.iter().filter(|name| !before.contains(name)).count();
         let gone = before.iter().filter(|name| !now.contains(name)).count();
         ensure!(

@@ -1,5 +1,5 @@
-//! `cargo xtask soak file`: snapshots from the file of a member's database, while the member works: puts, deletions, leases, compactions,
-//! defragmentations and restarts.
+//! `cargo xtask soak file` takes backups from a member's database file during puts, deletions,
+//! leases, compactions, defragmentations and restarts.
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
@@ -15,14 +15,14 @@ use test_support::etcd_client::Client;
 use test_support::etcd_server::{Options, Prepared, Server};
 use test_support::faulty_disk::{FaultyDisk, Filesystem};
 
-/// How many backups stay, to share pages with.
+/// How many backups are retained to share pages with.
 const KEPT: usize = 4;
-/// Each of so many backups is restored, and a member starts from it.
+/// Every Nth backup is restored, and a member is started from it.
 const RESTORED_EACH: u64 = 10;
 
 const EQUAL: &str = "equal to the member by HashKV";
 
-/// Clients that work all the time.
+/// Clients that write continuously.
 struct Load {
     stop: Arc<AtomicBool>,
     /// The newest revision that was acknowledged.
@@ -73,7 +73,7 @@ impl Drop for Load {
     }
 }
 
-/// Makes so many backups from the file, and checks each.
+/// Takes `runs` backups from the file, and checks each one.
 pub(crate) fn run(
     binaries: &Binaries,
     lifeboat: &Path,
@@ -89,7 +89,7 @@ pub(crate) fn run(
     let mut server = Server::start_with(binaries, &options);
     let repository = disk.path().join("backups");
     let load = Load::start(&server.endpoint);
-    // A smaller database comes by the stream.
+    // A smaller database would be streamed instead.
     while load.acknowledged.load(Ordering::SeqCst) < 10_000 {
         std::thread::sleep(Duration::from_millis(100));
     }
@@ -145,7 +145,7 @@ pub(crate) fn run(
     Ok(())
 }
 
-/// What happens to the member before a run.
+/// Disrupts the member before a backup run, and returns what it did.
 fn disturb(server: &mut Server, binaries: &Binaries, number: u64) -> Vec<&'static str> {
     let client = server.client();
     let mut done = Vec::new();
@@ -208,7 +208,8 @@ fn names(repository: &Path) -> Result<Vec<String>> {
     Ok(names)
 }
 
-/// Whether the member has the same hash at the revision of the backup. `false` if it has compacted that revision.
+/// Checks that the member has the same hash at the backup's revision. Returns `false` if it has
+/// compacted that revision.
 fn compare(lifeboat: &Path, server: &Server, backup: &Path) -> Result<bool> {
     let output = Command::new(lifeboat)
         .args(["verify", "--output", "json", "--against", &server.endpoint])

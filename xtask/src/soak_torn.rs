@@ -1,7 +1,8 @@
-//! `cargo xtask soak torn`: how many copies of the database file of a running member the checks of `verify` find.
+//! `cargo xtask soak torn` measures how many torn copies of a live database file `verify` detects.
 //!
-//! The file is read again and again while the member works. A slow copy has each page as it was when the copy came to it, so copies are
-//! put together from what was read, without the member. What a copy must contain follows from what the member acknowledged.
+//! The file is read repeatedly while the member is under load. A slow copy sees each page as it was
+//! when the copy reached it, so torn copies can be assembled offline from the recorded states. The
+//! acknowledged writes determine what a copy must contain.
 
 use crate::dice::Dice;
 use anyhow::{Context, Result, bail, ensure};
@@ -23,17 +24,18 @@ use test_support::etcd_server::Server;
 const PAGE_BYTES: usize = 4096;
 const WRITERS: u64 = 3;
 const KEYS_OF_EACH: u64 = 700;
-/// Most changes are of few keys, as in a cluster.
+/// Most changes go to a few keys, as in a real cluster.
 const BUSY_KEYS: u64 = 40;
-/// Keys that leases delete.
+/// The prefix of keys that are attached to leases.
 const LEASED: &str = "/leased/";
-/// At most so much of the time of the recording passes during one copy.
+/// A copy spans at most one Nth of the recording.
 const LONGEST_PART: usize = 10;
 
-/// What the member acknowledged: by revision, each changed key with the number in its value, or none if it was deleted.
+/// The acknowledged changes by revision: each key with the number in its value, or `None` for a
+/// deletion.
 type Acknowledged = BTreeMap<i64, Vec<(Vec<u8>, Option<u64>)>>;
 
-/// A client that works until it is stopped.
+/// Writes until it is stopped.
 fn write(endpoint: &str, writer: u64, stop: &AtomicBool) -> Acknowledged {
     let client = Client::connect(endpoint);
     let mut dice = Dice(writer);
@@ -81,12 +83,12 @@ fn value_of(number: u64, bytes: usize) -> Vec<u8> {
     number.to_le_bytes().repeat(bytes / 8)
 }
 
-/// What was read of the file, page by page.
+/// The recorded states of the file, page by page.
 #[derive(Default)]
 struct Recording {
     /// Every page that was seen.
     pages: Vec<Vec<u8>>,
-    /// For each time when the file was read, its pages, as places in `pages`.
+    /// The pages of each state, as indexes into `pages`.
     frames: Vec<Vec<u32>>,
 }
 
@@ -110,7 +112,8 @@ impl Recording {
         }
     }
 
-    /// A copy that came to page `index` when the file was in the state `frame_at(index)`. `None` if one state has all its pages.
+    /// Assembles a copy that read page `index` in state `frame_at(index)`. Returns `None` if the
+    /// copy matches a single state and so is not torn.
     fn copy(&self, copy: &mut Vec<u8>, frame_at: impl Fn(usize) -> usize) -> Option<()> {
         let mut places = Vec::new();
         while let Some(place) = self.frames.get(frame_at(places.len()))?.get(places.len()) {
@@ -128,7 +131,7 @@ impl Recording {
         Some(())
     }
 
-    /// A random copy: of even speed, or with one pause.
+    /// Assembles a random copy, read either at a constant speed or with one pause.
     fn any_copy(&self, copy: &mut Vec<u8>, dice: &mut Dice) -> Option<()> {
         let count = self.frames.len();
         let took = 1 + dice.below((count / LONGEST_PART) as u64) as usize;
@@ -145,7 +148,7 @@ impl Recording {
     }
 }
 
-/// Compacts and defragments until it is stopped, and lets leases end. Their keys are not among those that are compared.
+/// Compacts, defragments and ends leases until it is stopped. Leased keys are not compared.
 fn disturb(server: &Server, stop: &AtomicBool) {
     let client = server.client();
     for step in 1i64.. {
@@ -187,14 +190,13 @@ fn take_snapshots(server: &Server, stop: &AtomicBool) -> Result<u64> {
     Ok(0)
 }
 
-/// What is known of a member that worked for a while.
 struct Recorded {
     file: Recording,
     acknowledged: Acknowledged,
     snapshots: u64,
 }
 
-/// Works with a member for so long, and records its file.
+/// Runs a member under load for `time`, and records its file.
 fn record(binaries: &Binaries, time: Duration) -> Result<Recorded> {
     let server = Server::start(binaries);
     let stop = AtomicBool::new(false);
@@ -228,14 +230,14 @@ fn record(binaries: &Binaries, time: Duration) -> Result<Recorded> {
     })
 }
 
-/// Stands for a key with its value. The sum of all is that of a database.
+/// Hashes a key and its value. The sum of these hashes identifies a database's contents.
 fn digest(key: &[u8], revision: i64, number: u64) -> u64 {
     let mut hasher = DefaultHasher::new();
     (key, revision, number).hash(&mut hasher);
     hasher.finish()
 }
 
-/// The sum of all keys after each revision.
+/// Returns the sum of all key digests after each revision.
 fn expected(acknowledged: &Acknowledged) -> BTreeMap<i64, u64> {
     let mut keys: HashMap<&[u8], u64> = HashMap::new();
     let mut sum = 0u64;
@@ -251,7 +253,7 @@ fn expected(acknowledged: &Acknowledged) -> BTreeMap<i64, u64> {
     all
 }
 
-/// The newest revision in a file, and the sum of all its keys. `None` if a value is not as it was written.
+/// Returns a file's newest revision and the sum of its key digests, or `None` for a corrupt value.
 fn found(file: &dyn ReadAt) -> Result<Option<(i64, u64)>> {
     let bolt = Bolt::open(file)?;
     let mut records = bolt.cursor(b"key")?.context("bucket key")?;
@@ -294,7 +296,7 @@ fn check_file(file: &dyn ReadAt, origin: Origin) -> Result<Checked> {
     })?)
 }
 
-/// The checks, in their order, and whether a file passes each.
+/// Returns each check, in order, with whether the file passes it.
 fn results(checked: &Checked) -> [(&'static str, bool); 4] {
     let mut errors = checked.structure.of(Severity::Error);
     let is_first_key = |error: &Finding| {
@@ -316,12 +318,13 @@ fn results(checked: &Checked) -> [(&'static str, bool); 4] {
     ]
 }
 
-/// Records a member of each version for so many seconds, and checks so many torn copies of all together.
+/// Records a member of each version for `seconds`, and checks `copies` torn copies in total.
 pub(crate) fn run(copies: u64, seconds: u64) -> Result<()> {
     let versions: Vec<_> = VERSIONS.into_iter().filter_map(find).collect();
     let mut dice = Dice(3);
     let (mut made, mut copy) = (0, Vec::new());
-    // For each check, those that pass it and all before it: how many there are, and how many of them have lost keys.
+    // For each check: how many copies pass it and all earlier checks, and how many of those have
+    // lost keys.
     let mut passed: BTreeMap<usize, (&str, u64, u64)> = BTreeMap::new();
     for (binaries, place) in versions.iter().zip(1..) {
         let recorded = record(binaries, Duration::from_secs(seconds))?;

@@ -1,13 +1,12 @@
-//! What this checkout is: the commit, and whether it has changes.
+//! Reads the commit and the uncommitted changes of this checkout.
 
 use anyhow::{Context, Result};
 use std::process::Command;
 use xtask::command::{output, root};
 
-/// The source of what is built.
 pub(crate) struct Source {
     pub(crate) commit: String,
-    /// When it was committed, as RFC 3339 writes it: the only time in a release.
+    /// The commit time in RFC 3339, which is the only timestamp in a release.
     pub(crate) time: String,
     /// Files with changes that are not committed, as `git status --short` lists them.
     pub(crate) changes: String,

@@ -1,5 +1,5 @@
-//! Tables that the program has from the sources of Kubernetes, etcd and OpenShift: `cargo xtask types`, by which it reads what API servers store, and
-//! `cargo xtask upgrades`, by which it finds what breaks an upgrade.
+//! Generates tables from the Kubernetes, etcd and OpenShift sources: the stored types (`cargo xtask
+//! types`) and what each release removes (`cargo xtask upgrades`).
 
 use anyhow::Result;
 use std::process::{Command, Stdio};
@@ -19,7 +19,7 @@ pub(crate) fn upgrades() -> Result<()> {
 fn write(module: &str, table: &str) -> Result<()> {
     let module = root().join("xtask/kubernetes").join(module);
     let mut command = Command::new("go");
-    // It names what it leaves out, and the sources of a new release can need a newer Go.
+    // The generator logs what it skips, and a new release's sources may need a newer Go.
     command.stderr(Stdio::inherit()).env("GOTOOLCHAIN", "auto");
     let text = output(command.current_dir(module).args(["run", "."]))?;
     std::fs::write(root().join(table), text)?;

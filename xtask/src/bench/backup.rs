@@ -1,4 +1,4 @@
-//! A backup, beside etcdctl and etcdutl.
+//! Benchmarks taking a backup against etcdctl and etcdutl.
 
 use super::cost::{Cost, ProcessCpu, measure, median, print_medians};
 use super::filled::filled_server;
@@ -15,7 +15,7 @@ use test_support::etcd_server::Server;
 use test_support::faulty_disk::Filesystem;
 use xtask::command::{run as run_command, target_dir};
 
-/// So long the load is looked at alone.
+/// How long the load is measured without backups.
 const IDLE_S: u64 = 15;
 const THEIRS: &str = "etcdctl save + etcdutl status";
 
@@ -44,7 +44,7 @@ pub(super) struct Args {
     program: Option<PathBuf>,
 }
 
-/// Proven backups by today's tools and by ours, in turns, while a client writes.
+/// Takes verified backups with each tool in turn while a client writes.
 pub(super) fn run(args: &Args) -> Result<()> {
     let (size_mib, keys, runs) = (args.size_mib, args.keys, args.runs);
     let filesystem = if args.ext4 {
@@ -157,8 +157,8 @@ pub(super) fn run(args: &Args) -> Result<()> {
 
 type Measurements<'t> = (&'t str, Vec<Cost>, Vec<Duration>);
 
-/// Runs each some times, after the first one of a day of each of ours. That one is compared with the member, too, which today's tools do not do,
-/// and it shares nothing.
+/// Measures each tool in turn. etcd-lifeboat's first backup of the day is excluded, because it
+/// shares no pages and is also compared with the member, which etcd's tools do not do.
 fn in_turns<'t>(
     server: &Server,
     load: &Load,
@@ -168,7 +168,7 @@ fn in_turns<'t>(
 ) -> Result<Vec<Measurements<'t>>> {
     let backup = |(name, commands): &Turn<'_>, note: &str| -> Result<(Cost, Vec<Duration>)> {
         std::thread::sleep(Duration::from_secs(args.pause));
-        // What the other ones have left to write is not of this one.
+        // Flush the previous tool's writes so that they do not count against this one.
         run_command(&mut Command::new("sync"))?;
         load.latencies();
         let cpu = ProcessCpu::of(server.pid())?;
@@ -188,7 +188,7 @@ fn in_turns<'t>(
             peak_mib: all.iter().map(|cost| cost.peak_mib).fold(0.0, f64::max),
             written_mib: sum(|cost| cost.written_mib),
         };
-        // A large database takes an hour, and a later run can fail.
+        // Print each result at once: a large database takes an hour, and a later run can fail.
         let Puts {
             p99_ms, worst_ms, ..
         } = Puts::of(puts.clone());
@@ -218,7 +218,7 @@ fn in_turns<'t>(
     Ok(results)
 }
 
-/// One of those that are compared, and its commands.
+/// The name and the commands of a tool under comparison.
 type Turn<'t> = (&'static str, Box<dyn Fn() -> Vec<Command> + 't>);
 
 pub(super) fn cluster_backup(
@@ -288,7 +288,7 @@ impl Load {
         }
     }
 
-    /// How long each put took since this was last asked.
+    /// Returns the latency of each put since the last call.
     fn latencies(&self) -> Vec<Duration> {
         let taken = self.took.lock().map(|mut took| std::mem::take(&mut *took));
         taken.unwrap_or_default()

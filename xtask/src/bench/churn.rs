@@ -1,4 +1,4 @@
-//! Many backups of a database of which a part changes between them: what they cost together, and whether anything grows.
+//! Benchmarks the disk usage and the duration of many backups of a changing database.
 
 use super::backup::cluster_backup;
 use super::cost::{Cost, measure};
@@ -41,17 +41,16 @@ pub(super) struct Args {
     source: String,
 }
 
-/// What is known after a backup.
+/// The measurements taken after one backup.
 struct After {
     cost: Cost,
     changed_bytes: u64,
-    /// What all backups use together.
+    /// The disk usage of all backups together.
     used_bytes: u64,
     backup_pieces: u64,
     db_pieces: u64,
 }
 
-/// Makes the backups, and prints what they use of the disk, and whether the later ones take longer.
 pub(super) fn run(args: &Args) -> Result<()> {
     let Programs {
         binaries, lifeboat, ..
@@ -89,7 +88,7 @@ pub(super) fn run(args: &Args) -> Result<()> {
         all.last().context("a backup")?,
     );
     let backup_bytes = std::fs::metadata(server.db())?.len();
-    // The oldest one has all its pages for itself.
+    // The oldest backup accounts for all of its pages.
     let kept = args.keep.unwrap_or(args.backups).min(args.backups);
     let changes = all.iter().rev().take(kept.saturating_sub(1));
     let changes: Vec<_> = changes.map(|after| after.changed_bytes).collect();
@@ -146,7 +145,7 @@ fn median(all: &[After], value: fn(&After) -> f64) -> f64 {
     values.get(values.len() / 2).copied().unwrap_or_default()
 }
 
-/// What the disk has, without etcd's own directory, which shares nothing with the backups.
+/// Returns the disk usage without etcd's data directory, which shares no blocks with the backups.
 fn others_bytes(disk: &Path, server: &Server) -> Result<u64> {
     output(Command::new("sync").arg("-f").arg(disk))?;
     let numbers = |said: String| -> Result<Vec<u64>> {
@@ -189,7 +188,8 @@ fn newest(repository: &Path) -> Result<PathBuf> {
     backups.map(|entry| entry.path()).max().context("a backup")
 }
 
-/// Writes the keys in their turn. Compacts each time, because the API server does that as often as backups are made: every five minutes.
+/// Writes the next keys in rotation and compacts. The API server compacts as often as backups are
+/// taken, every five minutes.
 fn change(server: &Server, args: &Args, changed: &mut u64) {
     let client = server.client();
     let at_once = ((args.keys as f64 * args.percent / 100.0) as u64).max(1);

@@ -1,4 +1,4 @@
-//! Copies off the node of a database that changes: what is sent each time, beside restic and whole copies.
+//! Benchmarks off-site uploads of a changing database against restic and full compressed copies.
 
 use super::backup::cluster_backup;
 use super::cost::{Cost, measure, median};
@@ -19,7 +19,7 @@ use xtask::command::{output, target_dir};
 
 const CHANGES_AT_ONCE: u64 = 50;
 const PAGE_BYTES: usize = 4096;
-/// What an object takes of the database, with what is free between them.
+/// Accounts for the free space between objects in the database.
 pub(super) const KEYS_PER_MIB: u64 = 230;
 
 #[derive(clap::Args)]
@@ -41,14 +41,14 @@ pub(super) struct Args {
     program: Option<PathBuf>,
 }
 
-/// The ways to copy, and what each has sent.
+/// Runs the upload tools under comparison.
 struct Ways {
     lifeboat: PathBuf,
     dir: PathBuf,
     far: Option<FarStore>,
 }
 
-/// An object store, and what delays each request to it.
+/// An object store behind a proxy that delays each request.
 struct FarStore {
     store: S3,
     way: HttpServer,
@@ -87,7 +87,7 @@ pub(super) fn run(args: &Args) -> Result<()> {
         dir: scratch.path().into(),
         far: far.transpose()?,
     };
-    // Its own data repeats itself, unlike most of a real database.
+    // Keep the filler small, because it is far more repetitive than a real database.
     let server = filled_server(&binaries, 16, 1000, None);
     ways.prepare()?;
     let mut written = 0;
@@ -127,7 +127,7 @@ impl Ways {
         self.dir.join(name)
     }
 
-    /// The directory that has the objects of a place.
+    /// Returns the directory that holds a destination's objects.
     fn objects(&self, name: &str) -> PathBuf {
         match &self.far {
             Some(far) => far.store.files().join(PLAIN_BUCKET).join(name),
@@ -135,7 +135,7 @@ impl Ways {
         }
     }
 
-    /// A program that has the settings of the store.
+    /// Returns a command with the store's settings in its environment.
     fn client(&self, program: &Path) -> Command {
         let mut command = Command::new(program);
         if let Some(far) = &self.far {
@@ -178,7 +178,7 @@ impl Ways {
         Ok(())
     }
 
-    /// Makes a backup, and copies it in each way.
+    /// Takes a backup and uploads it with each tool.
     fn copy_all(&self, server: &Server) -> Result<[Sent; 3]> {
         let backups = self.path("backups");
         let mut backup = cluster_backup(&self.lifeboat, server, &backups, "auto");
@@ -234,7 +234,8 @@ impl Ways {
             let commands = [&mut fetch, &mut verified, &mut restic, &mut zstd];
             for (all, command) in all.iter_mut().zip(commands) {
                 std::fs::create_dir(&back)?;
-                // Only `offsite fetch` waits for the disk, and it must not wait for what the others have left.
+                // Only `offsite fetch` syncs, and it must not pay for the other tools' unflushed
+                // writes.
                 output(&mut Command::new("sync"))?;
                 all.push(measure(command)?);
                 std::fs::remove_dir_all(&back)?;
@@ -257,7 +258,7 @@ impl Ways {
     }
 }
 
-/// What a command adds to a directory. Each file there is an object in a store.
+/// Measures what a command adds to a directory, in which each file is one stored object.
 fn sent_by(command: &mut Command, dir: &Path) -> Result<Sent> {
     let before = used(dir)?;
     let cost = measure(command)?;
@@ -287,7 +288,7 @@ fn middle(mut values: Vec<f64>) -> f64 {
     values.get(values.len() / 2).copied().unwrap_or_default()
 }
 
-/// The bytes and the number of all files below a directory.
+/// Returns the total size and the number of the files below a directory.
 fn used(dir: &Path) -> Result<(u64, u64)> {
     let mut total = (0, 0);
     for entry in std::fs::read_dir(dir)? {
@@ -302,7 +303,7 @@ fn used(dir: &Path) -> Result<(u64, u64)> {
     Ok(total)
 }
 
-/// How many of a hundred pages of a database are others than before.
+/// Returns the percentage of database pages that changed.
 fn changed_pages(before: &Path, after: &Path) -> Result<f64> {
     let mut files = [
         BufReader::with_capacity(1 << 20, File::open(before)?),
@@ -313,7 +314,7 @@ fn changed_pages(before: &Path, after: &Path) -> Result<f64> {
     for _ in 0..pages {
         let [old, new] = files.each_mut().map(|file| {
             let mut page = [0; PAGE_BYTES];
-            // The other one can be shorter.
+            // The older file can be shorter.
             file.read_exact(&mut page).map(|()| page).ok()
         });
         changed += u64::from(old != new);
@@ -324,13 +325,14 @@ fn changed_pages(before: &Path, after: &Path) -> Result<f64> {
     Ok(changed as f64 * 100.0 / pages as f64)
 }
 
-/// Writes so many keys. Compacts what was before them, as the API server does it with what is older than five minutes.
+/// Writes `count` keys and compacts the earlier revisions, as the API server does every five
+/// minutes.
 pub(super) fn write_keys(server: &Server, keys: u64, count: u64, written: &mut u64) {
     let client = server.client();
     let before = client.member_id_and_revision().1;
     let first = *written;
     let change = |index: u64| {
-        // First each key once, and then any: what is written next was not written together before.
+        // Write each key once, then random keys, so that later transactions regroup them.
         let (group, member) = (index / CHANGES_AT_ONCE, index % CHANGES_AT_ONCE);
         let number = match first < keys {
             true => index % keys,
@@ -355,7 +357,8 @@ pub(super) fn key_of(number: u64) -> String {
     format!("/registry/pods/namespace-{namespace:04}/pod-{number:08}")
 }
 
-/// An object of Kubernetes: names of fields that repeat, and values that do not. Each change is of two fields, as of a status.
+/// Builds a Kubernetes-like object with repeating field names and unique values. Each change
+/// touches two fields, like a status update.
 fn object(number: u64, change: u64) -> Vec<u8> {
     const FIELDS: u64 = 40;
     let fields = (0..FIELDS).map(|field| {
@@ -372,7 +375,7 @@ fn object(number: u64, change: u64) -> Vec<u8> {
     .into_bytes()
 }
 
-/// The same number for the same one: <https://prng.di.unimi.it/splitmix64.c>
+/// Hashes a number with SplitMix64: <https://prng.di.unimi.it/splitmix64.c>
 fn random(number: u64) -> u64 {
     let mixed = number.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

@@ -1,15 +1,15 @@
-//! What a program costs.
+//! Measures the time, CPU, memory and writes of a process.
 
 use anyhow::{Context, Result, bail};
 use std::process::{Command, Stdio};
 
-/// What one run of a program cost.
+/// The resource usage of one run.
 #[derive(Clone, Copy)]
 pub(super) struct Cost {
     pub(super) wall_s: f64,
     pub(super) cpu_s: f64,
     pub(super) peak_mib: f64,
-    /// What it wrote to files, whether that has reached the disk or not.
+    /// Includes writes that have not reached the disk yet.
     pub(super) written_mib: f64,
 }
 
@@ -107,7 +107,7 @@ impl ProcessCpu {
         })
     }
 
-    /// In seconds.
+    /// Returns the CPU time in seconds.
     pub(super) fn used(&self) -> Result<f64> {
         const TICKS_PER_S: f64 = 100.0;
         Ok((Self::ticks(self.pid)? - self.ticks) / TICKS_PER_S)

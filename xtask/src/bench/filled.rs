@@ -1,4 +1,4 @@
-//! A server with data.
+//! Starts etcd servers that are filled with test data.
 
 use anyhow::Result;
 use std::path::Path;
@@ -6,7 +6,7 @@ use test_support::etcd_binaries::Binaries;
 use test_support::etcd_client::Change;
 use test_support::etcd_server::{Options, Server};
 
-/// Makes a snapshot of a real server.
+/// Saves a snapshot of a newly filled server.
 pub(super) fn make_snapshot(
     binaries: &Binaries,
     size_mib: u64,
@@ -19,7 +19,8 @@ pub(super) fn make_snapshot(
     Ok(())
 }
 
-/// A real server whose database has the size, after overwrites and deletions. On a disk of its own, it syncs what it writes.
+/// Starts a server and fills it to the given size, with overwrites and deletions. It only syncs its
+/// writes if `disk` is set.
 pub(super) fn filled_server(
     binaries: &Binaries,
     size_mib: u64,
@@ -41,7 +42,7 @@ pub(super) fn filled_server(
     };
     let server = Server::start_with(binaries, &options);
     let client = server.client();
-    // Every third change of a key overwrites it, so that a key has about three records.
+    // Each key is written about three times.
     let changes = keys * 3;
     let value_bytes = ((size_mib << 20) / changes).saturating_sub(130).max(16) as usize;
     println!(

@@ -1,4 +1,4 @@
-//! Peak memory of a backup server, and of the commands that run in its pod, with a large etcd.
+//! Measures the peak memory of a backup server and of the commands in its pod, with a large etcd.
 
 use super::cost::ProcessCpu;
 use super::programs::{self, Programs};
@@ -209,7 +209,7 @@ impl Bench {
     fn measure_commands(&mut self, etcd: &Server, before_burst: Timestamp) -> Result<()> {
         let time = before_burst.to_string();
         for line in [
-            // It needs the most, so it runs before the server has merged the segments of the burst.
+            // `space` needs the most memory, so run it before the burst's segments are merged.
             "space",
             "top",
             "log all -A",
@@ -221,7 +221,7 @@ impl Bench {
             "upgrade-check",
             "verify latest",
             "diff latest latest",
-            // What it runs for `export`.
+            // The plugin runs this for `export`.
             "send-backup",
             "list",
         ] {

@@ -1,4 +1,4 @@
-//! `cargo xtask bench`: beside the tools that users have today, as ratios in one run.
+//! `cargo xtask bench` compares etcd-lifeboat with existing tools within a single run.
 
 mod backup;
 mod churn;
@@ -105,7 +105,7 @@ fn verify(size_mib: u64, keys: u64, runs: usize, file: Option<&Path>) -> Result<
     if !snapshot.exists() {
         make_snapshot(&binaries, size_mib, keys, &snapshot)?;
     }
-    // The same without its trailer, for the checks that etcdutl makes: it does not look at that.
+    // Strip the trailer to compare like with like: etcdutl does not check it.
     let database = scratch.path().join("db");
     std::fs::copy(&snapshot, &database)?;
     let data_bytes = std::fs::metadata(&snapshot)?.len().saturating_sub(32);

@@ -1,4 +1,4 @@
-//! A filesystem for a measurement.
+//! Mounts loopback filesystems for benchmarks.
 
 use anyhow::{Context, Result};
 use std::path::{Path, PathBuf};
@@ -6,18 +6,18 @@ use std::process::Command;
 use test_support::faulty_disk::Filesystem;
 use xtask::command::{output, run as run_command};
 
-/// A filesystem in a file, as long as this is there.
+/// A loopback filesystem that is unmounted on drop.
 pub(super) struct Mounted {
     pub(super) dir: PathBuf,
 }
 
 impl Mounted {
-    /// XFS with reflinks. `None` without the right to mount.
+    /// Mounts XFS with reflinks. Returns `None` without permission to mount.
     pub(super) fn xfs(scratch: &Path, bytes: u64) -> Result<Option<Mounted>> {
         Mounted::new(Filesystem::Xfs, scratch, bytes)
     }
 
-    /// `None` without the right to mount.
+    /// Returns `None` without permission to mount.
     pub(super) fn new(
         filesystem: Filesystem,
         scratch: &Path,
@@ -44,7 +44,7 @@ impl Drop for Mounted {
     }
 }
 
-/// How many pieces a file is in on the disk: `PATH: 12 extents found`.
+/// Returns the number of a file's extents, parsed from `PATH: 12 extents found`.
 pub(super) fn pieces(path: &Path) -> Result<u64> {
     let said = output(Command::new("filefrag").arg(path))?;
     let mut words = said.trim().rsplit(' ').skip(2);

@@ -1,4 +1,4 @@
-//! One object out of the history of a database, beside the steps with a temporary etcd.
+//! Benchmarks reading a past version of an object against restoring into a temporary etcd.
 
 use super::copies::{KEYS_PER_MIB, key_of, write_keys};
 use super::cost::{measure, print_medians};
@@ -130,12 +130,12 @@ fn with_a_temporary_etcd(
     Ok(())
 }
 
-/// The last revision that a change log has.
+/// Returns the last revision in a change log.
 fn last_revision(log: &Path) -> i64 {
     let entries = std::fs::read_dir(log).into_iter().flatten().flatten();
     let revisions = entries.filter_map(|entry| {
         let name = entry.file_name().into_string().ok()?;
-        // LIFE-CLUSTER-AFTER-TO-…
+        // A segment's name starts with INCARNATION-CLUSTER-AFTER-TO.
         name.split('-').nth(3)?.split('.').next()?.parse().ok()
     });
     revisions.max().unwrap_or_default()

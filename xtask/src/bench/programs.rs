@@ -1,4 +1,4 @@
-//! The programs that are compared.
+//! Provides the binaries that the benchmarks compare.
 
 use crate::dist;
 use anyhow::{Context, Result, bail};
@@ -12,7 +12,7 @@ pub(super) struct Programs {
     pub(super) lifeboat: PathBuf,
 }
 
-/// Provides etcd, and builds the program as it ships, unless there is one.
+/// Provides etcd, and builds a release binary unless `program` is given.
 pub(super) fn provide(program: Option<&Path>) -> Result<Programs> {
     let missing = etcd::provide();
     let Some(binaries) = find(Version(3, 6)) else {

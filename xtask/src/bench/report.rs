@@ -1,4 +1,4 @@
-//! What a benchmark has measured: for machines, and as a chart.
+//! Writes benchmark results as JSON and as an SVG chart.
 
 use super::cost::Cost;
 use anyhow::{Context, Result};
@@ -8,7 +8,7 @@ use std::fmt::Write;
 use std::path::Path;
 use std::time::Duration;
 
-/// Where and when, and what was measured.
+/// The results, and the machine that produced them.
 #[derive(Serialize)]
 pub(super) struct Report {
     pub(super) date: String,
@@ -21,16 +21,16 @@ pub(super) struct Report {
     pub(super) runs: usize,
     /// Puts while there is no backup.
     pub(super) idle_puts: Puts,
-    /// The first one is that with which the others are compared.
+    /// The first entry is the baseline.
     pub(super) programs: Vec<Measured>,
 }
 
-/// A program, by the medians of its runs.
+/// The medians of one program's runs.
 #[derive(Serialize)]
 pub(super) struct Measured {
     pub(super) name: String,
     pub(super) wall_s: f64,
-    /// Of the client and of the server.
+    /// The CPU time of client and server together.
     pub(super) cpu_s: f64,
     pub(super) peak_mib: f64,
     pub(super) written_mib: f64,
@@ -77,7 +77,7 @@ impl Measured {
     }
 }
 
-/// The processor, its number, and the kernel.
+/// Returns the processor model, the number of processors and the kernel version.
 pub(super) fn machine() -> Result<(String, usize, String)> {
     let cpus = std::fs::read_to_string("/proc/cpuinfo")?;
     let name = cpus
@@ -89,7 +89,7 @@ pub(super) fn machine() -> Result<(String, usize, String)> {
     Ok((
         name.unwrap_or_else(|| std::env::consts::ARCH.into()),
         processors,
-        // Without the name of a build.
+        // Drop the build suffix.
         kernel.trim().split('-').next().unwrap_or_default().into(),
     ))
 }
@@ -99,7 +99,6 @@ impl Report {
         Timestamp::now().strftime("%Y-%m-%d").to_string()
     }
 
-    /// Writes both files.
     pub(super) fn write(&self, json: &Path, svg: &Path) -> Result<()> {
         let text = serde_json::to_string_pretty(self)? + "\n";
         std::fs::write(json, text).with_context(|| json.display().to_string())?;
@@ -108,7 +107,7 @@ impl Report {
         Ok(())
     }
 
-    /// Bars for each measured quantity, as parts of the first program's.
+    /// Draws a group of bars for each quantity, scaled to its largest value.
     fn chart(&self) -> String {
         const WIDTH: f64 = 760.0;
         const LEFT: f64 = 250.0;

@@ -1,4 +1,4 @@
-//! A restore, beside etcdutl's.
+//! Benchmarks restores against etcdutl.
 
 use super::cost::{Cost, measure, print_medians};
 use super::filled::filled_server;

@@ -1,4 +1,4 @@
-//! A package for Debian: an `ar` archive with two `tar` archives, as deb(5) describes it.
+//! Writes a Debian package: an `ar` archive with two `tar` archives, as deb(5) describes.
 
 use super::package::{
     Content, DESCRIPTION, MAINTAINER, NAME, Package, PackedFile, RELEASE, Role, SUMMARY, ZSH,
@@ -12,7 +12,7 @@ use tar::{EntryType, Header};
 
 const CHANGELOG: &str = "/usr/share/doc/etcd-lifeboat/changelog.gz";
 
-/// The name of the package, and its bytes.
+/// Returns the package's file name and contents.
 pub(super) fn write(package: &Package) -> Result<(String, Vec<u8>)> {
     let version = format!("{}-{RELEASE}", package.version);
     let own = own_files(package, &version)?;
@@ -58,7 +58,7 @@ pub(super) fn write(package: &Package) -> Result<(String, Vec<u8>)> {
     Ok((name, bytes))
 }
 
-/// What only Debian has, or has elsewhere.
+/// Returns the files that are specific to Debian.
 fn own_files(package: &Package, version: &str) -> Result<Vec<PackedFile>> {
     let documentation = |name: &str, text: Vec<u8>| {
         let path = format!("/usr/share/doc/{NAME}/{name}");

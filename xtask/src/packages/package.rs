@@ -1,10 +1,10 @@
-//! What a package has in both formats.
+//! Describes a package independently of its format.
 
 use anyhow::{Context, Result};
 use xtask::command::root;
 
 pub(super) const NAME: &str = "etcd-lifeboat";
-/// Grows when a version is packed again.
+/// Increment this when repackaging the same version.
 pub(super) const RELEASE: u32 = 1;
 pub(super) const MAINTAINER: &str = "etcd-lifeboat maintainers <maintainers@etcd-lifeboat.invalid>";
 pub(super) const SUMMARY: &str = "Automated, verified backups and disaster recovery for etcd";
@@ -17,15 +17,14 @@ works as a kubectl plugin.";
 /// Where zsh looks for completions, except on Debian.
 pub(super) const ZSH: &str = "/usr/share/zsh/site-functions";
 
-/// What both formats have.
 pub(super) struct Package<'a> {
     pub(super) version: &'a str,
-    /// As Debian names it.
+    /// Debian's name for the architecture.
     pub(super) architecture: &'static str,
-    /// Of all files, in seconds since 1970.
+    /// The modification time of all files, in Unix seconds.
     pub(super) time: u32,
     pub(super) files: Vec<&'a PackedFile>,
-    /// Of the libraries in the program.
+    /// The license texts of the linked libraries.
     pub(super) licenses: &'a str,
 }
 
@@ -45,7 +44,7 @@ pub(super) enum Content {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Role {
     Usual,
-    /// What an administrator has changed stays.
+    /// A configuration file, whose local changes survive upgrades.
     Settings,
     Documentation,
     License,

@@ -1,5 +1,6 @@
-//! A package of RPM, in version 4 of its format: a lead, two headers with tagged values, and a compressed `cpio` archive. The numbers are
-//! those of rpm's manual (`format_v4.md`, `format_header.md` and `tags.md`).
+//! Writes an RPM v4 package: a lead, two headers with tagged values, and a compressed `cpio`
+//! archive. The constants come from rpm's manual (`format_v4.md`, `format_header.md` and
+//! `tags.md`).
 
 use super::package::{
     Content, DESCRIPTION, MAINTAINER, NAME, Package, PackedFile, RELEASE, Role, SUMMARY,
@@ -16,14 +17,14 @@ const REGULAR: u16 = 0o100_000;
 const DIRECTORY: u16 = 0o040_000;
 const LINK: u16 = 0o120_000;
 
-/// How versions are compared: bits of a flag.
+/// Flag bits for version comparisons.
 const LESS: u32 = 1 << 1;
 const EQUAL: u32 = 1 << 3;
 /// A dependency on a feature of rpm itself.
 const OF_RPM: u32 = 1 << 24;
 const SHA256: u32 = 8;
 
-/// The name of the package, and its bytes.
+/// Returns the package's file name and contents.
 pub(super) fn write(package: &Package) -> Result<(String, Vec<u8>)> {
     let architecture = match package.architecture {
         "amd64" => "x86_64",
@@ -51,7 +52,7 @@ pub(super) fn write(package: &Package) -> Result<(String, Vec<u8>)> {
     Ok((format!("{name}.{architecture}.rpm"), bytes))
 }
 
-/// What only systems with RPM have, or have elsewhere.
+/// Returns the files that are specific to RPM.
 fn own_files(licenses: &str) -> Result<[PackedFile; 3]> {
     Ok([
         PackedFile::text(
@@ -72,12 +73,12 @@ fn own_files(licenses: &str) -> Result<[PackedFile; 3]> {
     ])
 }
 
-/// Only old programs read it, to see that this is a package.
+/// Builds the lead, which only old tools read to recognize a package.
 fn lead(name: &str) -> Vec<u8> {
     let mut lead = vec![0xed, 0xab, 0xee, 0xdb, 3, 0, 0, 0, 0, 1];
     lead.extend(name.bytes().take(65));
     lead.resize(76, 0);
-    // Linux, and signatures in a header.
+    // The OS is Linux, and the signatures are in a header.
     lead.extend([0, 1, 0, 5]);
     lead.resize(96, 0);
     lead
@@ -100,7 +101,7 @@ fn header(package: &Package, architecture: &str, files: &Files, payload: &[u8]) 
     header.translated(tag::GROUP, "System/Tools");
     header.text(tag::OS, "linux");
     header.text(tag::ARCH, architecture);
-    // Without the name of its sources, a package is one of sources.
+    // Without this tag, rpm treats the package as a source package.
     header.text(tag::SOURCE_RPM, &format!("{NAME}-{version}.src.rpm"));
 
     header.numbers(tag::CHANGELOG_TIME, [package.time]);
@@ -155,7 +156,7 @@ fn header(package: &Package, architecture: &str, files: &Files, payload: &[u8]) 
 
 /// A file, as the header and the archive describe it.
 struct File<'a> {
-    /// With a `/` at its end.
+    /// Ends with `/`.
     directory: &'a str,
     name: &'a str,
     mode: u16,
@@ -163,7 +164,7 @@ struct File<'a> {
     bytes: &'a [u8],
 }
 
-/// In the order of their paths, which rpm relies on.
+/// The files, sorted by path as rpm requires.
 struct Files<'a>(Vec<File<'a>>);
 
 impl<'a> Files<'a> {
@@ -177,13 +178,13 @@ impl<'a> Files<'a> {
             };
             let flags = match file.role {
                 Role::Usual => 0,
-                // It is not replaced if it was changed.
+                // `%config(noreplace)`.
                 Role::Settings => 1 | 1 << 4,
                 Role::Documentation => 1 << 1,
                 Role::License => 1 << 7,
             };
             all.insert(file.path.as_str(), (mode, flags, bytes));
-            // Its own directories belong to the package.
+            // The package owns the directories that are named after it.
             let directory = file.path.rsplit_once('/').map_or("", |(before, _)| before);
             if directory.ends_with(&format!("/{NAME}")) {
                 all.insert(directory, (DIRECTORY | 0o755, 0, &[]));
@@ -207,7 +208,7 @@ impl<'a> Files<'a> {
         Ok(bytes.try_into()?)
     }
 
-    /// Adds what rpm knows of each file.
+    /// Adds each file's metadata to the header.
     fn describe(&self, header: &mut Header, time: u32) {
         let files = || self.0.iter();
         let is_regular = |file: &File| file.mode & 0o170_000 == REGULAR;
@@ -241,7 +242,7 @@ impl<'a> Files<'a> {
         header.numbers(tag::FILE_DIGEST_ALGO, [SHA256]);
     }
 
-    /// The archive, in the format of `cpio` that begins with 070701.
+    /// Builds the `cpio` archive in the "newc" format, whose magic is 070701.
     fn archive(&self, time: u32) -> Vec<u8> {
         let mut archive = Vec::new();
         let mut add = |inode: usize, mode: u16, name: &str, bytes: &[u8]| {
@@ -324,7 +325,7 @@ impl Header {
         self.0.insert(tag, entry);
     }
 
-    /// An index of all values, then their bytes. The region marks that all of them are signed together.
+    /// Serializes the index and then the data. The region marks all values as signed together.
     fn write(&self, region: u32) -> Vec<u8> {
         let entries = self.0.len() as u32 + 1;
         let mut data = Vec::new();
@@ -340,7 +341,7 @@ impl Header {
             data.extend(bytes);
         }
         let region_at = data.len() as u32;
-        // It ends with an entry that leads back to the start of the index.
+        // The region ends with an entry that points back to the start of the index.
         data.extend(entry(
             region,
             Type::Bytes,
@@ -354,7 +355,7 @@ impl Header {
     }
 }
 
-/// As C ends it.
+/// Returns the text with a NUL terminator.
 fn ended(text: &str) -> Vec<u8> {
     [text.as_bytes(), &[0]].concat()
 }
@@ -365,7 +366,7 @@ fn entry(tag: u32, kind: Type, offset: u32, count: u32) -> Vec<u8> {
         .concat()
 }
 
-/// The names of rpm, in its order. In the header of signatures, the same numbers mean something else.
+/// rpm's tag numbers. The signature header reuses some of them with other meanings.
 mod tag {
     pub(super) const SIGNATURES: u32 = 62;
     pub(super) const IMMUTABLE: u32 = 63;

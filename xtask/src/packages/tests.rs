@@ -1,4 +1,4 @@
-//! The packages, as the tools of their systems see them, and on a machine.
+//! Tests that dpkg and rpm accept the packages, and that they work on a real Debian system.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -32,7 +32,7 @@ fn here() -> Target {
     TARGETS.into_iter().find(Target::is_here).unwrap()
 }
 
-/// The program as it ships, or else the one of the tests.
+/// Returns the release binary, or else the debug build.
 fn program() -> Option<Built> {
     let target = here();
     let name = format!("etcd-lifeboat-linux-{}", target.architecture);
@@ -123,7 +123,7 @@ fn both_packages_have_the_program_its_service_and_its_manual_for_each_architectu
         for line in listed.lines().filter(|line| !line.ends_with('/')) {
             let path = line.split(" ./").nth(1).unwrap();
             let path = format!("/{}", path.split(" -> ").next().unwrap());
-            // These are elsewhere there, or only Debian has them.
+            // These files are specific to Debian or have another path in the RPM.
             let is_own = ["/doc/", "/zsh/", "/lintian/"]
                 .iter()
                 .any(|part| path.contains(part));
@@ -136,7 +136,7 @@ fn both_packages_have_the_program_its_service_and_its_manual_for_each_architectu
     }
 }
 
-/// The commands of the documentation that contain this one, for a machine whose user is root already.
+/// Returns the documented code block that contains `command`, adapted to run as root.
 fn documented(command: &str) -> String {
     let page = from_sources("docs/how-to/systemd.md").unwrap();
     let mut blocks = page.split("```").filter(|block| block.starts_with("sh "));
@@ -145,13 +145,13 @@ fn documented(command: &str) -> String {
     let commands = commands
         .replace("amd64", here().architecture)
         .replace("x86_64", std::env::consts::ARCH);
-    // Nobody answers questions of apt. Debian's rpm does not know what dpkg has installed.
+    // apt must not prompt, and Debian's rpm does not know what dpkg has installed.
     format!(
         "set -e; cd /programs; sudo() {{ \"$@\"; }}; apt() {{ apt-get --yes \"$@\"; }}; rpm() {{ command rpm --nodeps \"$@\"; }}\n{commands}"
     )
 }
 
-/// A Debian of its own with a running etcd, and what to do there.
+/// A disposable Debian system with a running etcd.
 struct Debian(SystemdMachine);
 
 impl Debian {
@@ -175,7 +175,7 @@ impl Debian {
         machine.write("/etc/hosts", b"127.0.0.1 localhost\n");
         machine.switch_on();
         let debian = Debian(machine);
-        // The disk below it may be nearly full.
+        // The host's disk may be nearly full.
         let start = "/usr/bin/etcd-lifeboat backup-server --min-free 1 $BACKUP_SERVER_FLAGS";
         debian.run(&format!(
             "mkdir -p /run/systemd/system/etcd-lifeboat.service.d && cd /run/systemd/system/etcd-lifeboat.service.d && \
@@ -184,7 +184,7 @@ impl Debian {
         Some(debian)
     }
 
-    /// What it prints. It must succeed.
+    /// Runs a script that must succeed, and returns its output.
     fn run(&self, script: &str) -> String {
         let output = self.0.run(script);
         assert!(output.status.success(), "{script}: {}", told(&output));
@@ -217,7 +217,7 @@ fn on_a_bare_debian_the_packages_make_backups_at_once_and_leave_them_when_they_a
         return;
     };
     let out = TempDir::new().unwrap();
-    // Its symbols would only take time.
+    // Symbols would only slow down packaging.
     let path = out.path().join("program");
     ran(Command::new("strip")
         .arg("-o")
@@ -234,7 +234,7 @@ fn on_a_bare_debian_the_packages_make_backups_at_once_and_leave_them_when_they_a
     let often = format!("echo \"BACKUP_SERVER_FLAGS=--schedule '@every 2s'\" >> {SETTINGS}");
     let process = || debian.run("systemctl show --property MainPID etcd-lifeboat");
 
-    // Nobody changes a file.
+    // The first backup needs no configuration.
     debian.run("systemctl is-active etcd");
     debian.run(&format!("apt-get install --yes {}", name(&old_deb)));
     debian.wait_for("the first backup", FIRST_BACKUP);
@@ -271,7 +271,7 @@ fn on_a_bare_debian_the_packages_make_backups_at_once_and_leave_them_when_they_a
         "! systemctl is-active etcd-lifeboat && ls {BACKUPS}/*/backup.json"
     ));
 
-    // A machine without etcd, such as one where people only want the plugin of kubectl.
+    // A machine without etcd, such as one that only needs the kubectl plugin.
     debian.run("systemctl disable --now etcd && rm /usr/lib/systemd/system/etcd.service /etc/default/etcd*");
     debian.run(&format!("systemctl daemon-reload && rm -r {BACKUPS}"));
     debian.run(&documented("apt install"));

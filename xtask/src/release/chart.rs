@@ -1,4 +1,4 @@
-//! The Helm chart as a package. By default, it installs the image of the same release.
+//! Packages the Helm chart, which by default installs the image of the same release.
 
 use crate::archive::{Archive, gzip};
 use anyhow::{Context, Result, ensure};
@@ -13,7 +13,7 @@ const FILES: [&str; 6] = [
     "templates/all.yaml",
 ];
 
-/// Packs it, as `helm package` does.
+/// Packs the chart as `helm package` does.
 pub(crate) fn package(image: &str) -> Result<Vec<u8>> {
     let version = env!("CARGO_PKG_VERSION");
     let mut archive = Archive::new(Vec::new());

@@ -1,4 +1,4 @@
-//! The manifest with which krew installs the kubectl plugin. (sigs.k8s.io/krew: pkg/index/types.go.)
+//! Generates the krew manifest for the kubectl plugin (sigs.k8s.io/krew: pkg/index/types.go).
 
 use crate::dist::{Built, sha256};
 use crate::release::programs::file_name;
@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use std::fmt::Write;
 use std::path::Path;
 
-/// Of the archives in a release that people download from this address.
+/// Renders the manifest for the archives in `release`, which users download from `url`.
 pub(crate) fn manifest(programs: &[Built], release: &Path, url: &str) -> Result<String> {
     let mut text = format!(
         "apiVersion: krew.googlecontainertools.github.com/v1alpha2

@@ -1,4 +1,4 @@
-//! `cargo xtask release`: all that people install, in one folder, the same bytes each time.
+//! `cargo xtask release` builds all release artifacts reproducibly into one directory.
 
 mod chart;
 mod krew;
@@ -54,7 +54,6 @@ pub(crate) struct Args {
     allow_dirty: bool,
 }
 
-/// Makes the release of this checkout.
 pub(crate) fn run(args: &Args) -> Result<()> {
     let changes = Source::read()?.changes;
     ensure!(
@@ -76,7 +75,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     Ok(())
 }
 
-/// Makes a release of these programs in an empty folder.
+/// Builds a release from these binaries in an empty directory.
 fn make(programs: &[Built], args: &Args, dir: &Path) -> Result<()> {
     let file = |name: &str| dir.join(format!("etcd-lifeboat-{VERSION}{name}"));
     let source = Source::read()?;
@@ -136,7 +135,7 @@ fn make(programs: &[Built], args: &Args, dir: &Path) -> Result<()> {
     offline::archive(dir, &file("-offline.tar"))
 }
 
-/// What is in each program, in both formats, and the licences of all that. Returns the licences.
+/// Writes each binary's bills of materials and the license texts, and returns the license texts.
 fn write_libraries(programs: &[Built], source: &Source, dir: &Path) -> Result<String> {
     let mut all = BTreeSet::new();
     for built in programs {
@@ -152,7 +151,7 @@ fn write_libraries(programs: &[Built], source: &Source, dir: &Path) -> Result<St
     Ok(texts)
 }
 
-/// Of all files, as `sha256sum --check` reads them.
+/// Writes the checksums of all files in the format that `sha256sum --check` reads.
 fn write_checksums(dir: &Path) -> Result<()> {
     let mut lines = Vec::new();
     for entry in std::fs::read_dir(dir)? {

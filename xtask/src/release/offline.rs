@@ -1,4 +1,4 @@
-//! One archive of a whole release, with the documentation: for sites without internet.
+//! Bundles a release and its documentation into one archive for air-gapped sites.
 
 use crate::archive::Archive;
 use anyhow::{Context, Result};
@@ -6,7 +6,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use xtask::command::root;
 
-/// Packs what is in a release. All of it is compressed already.
+/// Packs a release without compression, since its files are already compressed.
 pub(crate) fn archive(release: &Path, to: &Path) -> Result<()> {
     let top = format!("etcd-lifeboat-{}", env!("CARGO_PKG_VERSION"));
     let files = files_below(release)?;

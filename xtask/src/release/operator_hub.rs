@@ -1,8 +1,8 @@
-//! The bundle for OperatorHub, made of the same objects as the manifests.
+//! Builds the OperatorHub bundle from the same objects as the manifests.
 //!
-//! The Operator Lifecycle Manager creates accounts and their roles itself, and knows only some types of objects
-//! (github.com/operator-framework/operator-registry: pkg/lib/bundle/supported_resources.go). So the admission policies are a file of their
-//! own, which an administrator applies.
+//! The Operator Lifecycle Manager creates service accounts and roles itself, and supports only some
+//! kinds (github.com/operator-framework/operator-registry: pkg/lib/bundle/supported_resources.go).
+//! The admission policies are therefore a separate file, which an administrator applies.
 
 use crate::archive::{Archive, gzip};
 use anyhow::{Context, Result};
@@ -20,7 +20,7 @@ const SUMMARY: &str = "Verified etcd backups on every control-plane node";
 /// Files of a bundle, by their paths.
 pub(crate) type Files = BTreeMap<String, String>;
 
-/// The bundle as an archive.
+/// Packs the bundle into an archive.
 pub(crate) fn package(files: &Files) -> Result<Vec<u8>> {
     let mut archive = Archive::new(Vec::new());
     for (path, text) in files {
@@ -29,7 +29,7 @@ pub(crate) fn package(files: &Files) -> Result<Vec<u8>> {
     gzip(&archive.finish()?)
 }
 
-/// Makes it of the objects that the program prints.
+/// Builds the bundle from the output of `etcd-lifeboat manifests`.
 pub(crate) fn bundle(manifests: &str, image: &str, created: &str) -> Result<Files> {
     let version = env!("CARGO_PKG_VERSION");
     let objects: Vec<Value> = manifests
@@ -160,7 +160,8 @@ fn service_version(objects: &[Value], image: &str, created: &str) -> Result<Valu
     }))
 }
 
-/// The rules of each account: either those in the operator's namespace, or all others. Each role has the name of its account.
+/// Returns each service account's rules, either inside or outside the operator's namespace. Each
+/// role is named after its service account.
 fn permissions(objects: &[Value], home: &str, at_home: bool) -> Vec<Value> {
     let mut rules: Map<String, Value> = Map::new();
     for role in objects {

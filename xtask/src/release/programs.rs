@@ -1,4 +1,4 @@
-//! The program for each architecture, with its manual pages, completions and unit for systemd, as a `.tar.gz`.
+//! Packs each binary with its man pages, completions and systemd unit into a `.tar.gz`.
 
 use crate::archive::{Archive, gzip};
 use crate::dist::Built;
@@ -7,7 +7,6 @@ use anyhow::Result;
 use std::path::Path;
 use xtask::command::root;
 
-/// Makes one archive for each program.
 pub(crate) fn make(programs: &[Built], licenses: &str, to: &Path) -> Result<()> {
     let mut files = vec![("LICENSES.txt".to_string(), licenses.as_bytes().to_vec())];
     for (name, path) in [
@@ -37,7 +36,7 @@ pub(crate) fn make(programs: &[Built], licenses: &str, to: &Path) -> Result<()> 
     Ok(())
 }
 
-/// The archive of a program, without `.tar.gz`.
+/// Returns the name of a binary's archive, without `.tar.gz`.
 pub(crate) fn file_name(built: &Built) -> String {
     let version = env!("CARGO_PKG_VERSION");
     format!(

@@ -1,4 +1,4 @@
-//! Signatures of a release, by keys that only the releaser has.
+//! Signs a release with the releaser's private keys.
 
 use crate::image_layout::{CONFIG, ImageLayout, MANIFEST, digest};
 use anyhow::{Context, Result};
@@ -7,18 +7,19 @@ use std::path::Path;
 use std::process::Command;
 use xtask::command::run as run_command;
 
-/// Signs a file for `minisign -V`, in a second file beside it. Asks for the password of the key, if it has one.
+/// Writes a detached signature for `minisign -V`. Prompts for the key's password, if it has one.
 pub(crate) fn sign_file(path: &Path, key: &Path) -> Result<()> {
     let comment = format!("etcd-lifeboat {}", env!("CARGO_PKG_VERSION"));
     let mut minisign = Command::new("minisign");
     minisign.arg("-S").arg("-s").arg(key).arg("-m").arg(path);
-    // Without a comment, it would write the time.
+    // The default comment would contain the time.
     minisign.args(["-t", &comment]);
     run_command(&mut minisign).context("sign with Debian's minisign")
 }
 
-/// Signs an image for `cosign verify --key`, as an archive of what must be beside the image in its registry. Returns the tag that it
-/// must have there. (github.com/sigstore/cosign: specs/SIGNATURE_SPEC.md.)
+/// Signs an image for `cosign verify --key`, and writes the signature as an image archive. Returns
+/// the tag under which it must be pushed next to the image (github.com/sigstore/cosign:
+/// specs/SIGNATURE_SPEC.md).
 pub(crate) fn sign_image(image: &str, image_digest: &str, key: &Path, to: &Path) -> Result<String> {
     let payload = json!({
         "critical": {

@@ -1,4 +1,4 @@
-//! What can be tested of a release without building programs for it.
+//! Tests that a release is reproducible, valid and installable, without building release binaries.
 
 use super::*;
 use std::collections::BTreeMap;
@@ -18,7 +18,7 @@ fn unsigned() -> Args {
     }
 }
 
-/// Small programs that call the one of the tests.
+/// Creates wrapper scripts around the debug build, in place of release binaries.
 fn programs(dir: &Path) -> Option<[Built; 2]> {
     let built = target_dir().join("debug/etcd-lifeboat");
     if !built.exists() {
@@ -66,7 +66,7 @@ fn a_release_is_the_same_each_time_and_whoever_downloads_it_can_check_that() {
             .args(check)
             .current_dir(&releases[0]),
     );
-    // All but the checksums themselves, and the archive of everything.
+    // Every file except the checksums themselves and the offline archive.
     assert_eq!(checked.unwrap().lines().count(), first.len() - 2);
     let notes = String::from_utf8(first["README.txt"].clone()).unwrap();
     for missing in [
@@ -99,7 +99,7 @@ fn operatorhub_takes_the_bundle() {
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
         std::fs::write(path, text).unwrap();
     }
-    // It ends with 0 whatever it finds, and writes that to its log.
+    // The validator always exits with 0, and logs its findings.
     let checks = ["manifests", "--operatorhub_validate", "--object_validate"];
     let mut validate = Command::new(validate);
     let checked = validate
@@ -145,7 +145,7 @@ fn krew_takes_the_plugin() {
     valid.unwrap();
 }
 
-/// The commands of a page in blocks of one of these places, which is behind `sh` on their first line.
+/// Returns a page's `sh` code blocks whose label, after `sh`, is one of `places`.
 fn commands(page: &str, places: &[&str]) -> String {
     let text = std::fs::read_to_string(root().join("docs").join(page)).unwrap();
     let blocks = text.split("```sh").skip(1).filter_map(|block| {
@@ -200,7 +200,7 @@ fn installs_a_release(commands: &str) {
         .replace("target/release-0.1.0", &release.display().to_string())
         .replace("registry.example", &registry.address)
         .replace("/usr/local/bin", &bin.display().to_string());
-    // Other tests have a cluster. This one looks at what would reach it.
+    // This test has no cluster, so capture what would be applied.
     let kubectl =
         "kubectl() { if [ $1 = apply ]; then cat > applied.yaml; else kubectl-$1 --version; fi; }";
     let mut bash = Command::new("bash");
@@ -218,7 +218,7 @@ fn installs_a_release(commands: &str) {
     assert!(applied.contains(&image), "{applied}");
 }
 
-/// Compares the signature of an image as `cosign verify --key` does: it is beside the image, under a name with its digest.
+/// Verifies an image's signature as `cosign verify --key` does, finding it by the image's digest.
 const VERIFY_IMAGE: &str = r#"
 image=$MIRROR/etcd-lifeboat
 digest=$(skopeo inspect --format '{{.Digest}}' "docker://$image:0.1.0")
@@ -290,7 +290,7 @@ fn a_release_is_verified_and_copied_to_a_registry_as_the_pages_say() {
     .unwrap();
     site(&format!("{offline}\n{verify}\n{VERIFY_IMAGE}")).unwrap();
 
-    // What somebody has changed on the way is noticed.
+    // Tampering is detected.
     let folder = format!("cd etcd-lifeboat-{VERSION}\n");
     site(&format!("{folder} echo >> CHANGELOG.md")).unwrap();
     let error = site(&format!("{folder}{verify}")).unwrap_err().to_string();
@@ -328,7 +328,7 @@ fn scanners_can_read_what_is_in_the_program() {
         let linked = linked(target.triple).unwrap();
         let has = |name: &str| linked.iter().any(|one| one.name == name);
         assert!(has("lifeboat") && has("ring") && has("tokio"), "{linked:?}");
-        // These only help to build it, or to test it.
+        // These are build and test dependencies.
         assert!(!has("serde_derive") && !has("cc") && !has("test-support"));
         let sha256 = sha256(b"a program");
         for (name, text) in [

@@ -1,4 +1,4 @@
-//! `cargo install --git`, as CONTRIBUTING.md has it, from a clone of what is committed here.
+//! Tests that `cargo install --git` works from a clone, as CONTRIBUTING.md describes.
 
 use std::path::Path;
 use std::process::Command;
@@ -14,7 +14,7 @@ fn cargo_installs_the_whole_and_the_light_program_from_a_clone_and_both_prove_a_
     };
     let server = Server::start(&etcd);
     server.client().put(b"/registry/pods/default/one", b"a pod");
-    // At the same place each time, because cargo keeps a copy of each address.
+    // Use a fixed path, because Cargo caches a checkout for each URL.
     let dir = target_dir().join("tmp/cargo-install");
     let _ = std::fs::remove_dir_all(&dir);
     let clone = dir.join("clone");
@@ -30,7 +30,7 @@ fn cargo_installs_the_whole_and_the_light_program_from_a_clone_and_both_prove_a_
             .args(flags)
             .arg("--root")
             .arg(dir.join(name))
-            // Shares compiled libraries with other builds, and leaves their program as it is.
+            // Share compiled libraries with other builds, without replacing their binary.
             .env("CARGO_BUILD_BUILD_DIR", target_dir())
             .env("CARGO_TARGET_DIR", dir.join("target"));
         output(&mut install).unwrap();

@@ -1,5 +1,5 @@
-//! The manual covers every alert, failure reason and command, its links resolve, and its prose is
-//! wrapped.
+//! Tests that the manual covers every alert, failure reason and command, that its links resolve,
+//! and that its prose is wrapped.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

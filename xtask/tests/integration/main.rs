@@ -1,4 +1,4 @@
-//! Integration tests of the repository itself: its architecture, its manual and its installation.
+//! Tests the repository itself: its architecture, its manual and its installation.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,

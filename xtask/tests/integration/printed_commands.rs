@@ -1,4 +1,4 @@
-//! A value reaches a printed command only through `ShellCommand`, which quotes it.
+//! Tests that values reach printed commands only through `ShellCommand`, which quotes them.
 
 use crate::architecture::{files_below, is_punct, is_test_attribute, root, sources};
 use proc_macro2::{Delimiter, TokenStream, TokenTree};

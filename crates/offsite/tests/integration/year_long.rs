@@ -1,4 +1,5 @@
-//! A year of copies in one place, with everything that happens in a year.
+//! Tests that off-site backups stay restorable through a simulated year of outages, wrong clocks,
+//! rebuilt nodes and corruption.
 
 use bytes::Bytes;
 use disk::progress::Silent;
@@ -25,7 +26,7 @@ const NODES: [&str; 3] = ["node-1", "node-2", "node-3"];
 /// Two small backups of one node.
 const CONTENTS: [&str; 2] = ["2026-12-20_153320", "2026-12-20_153321"];
 
-/// A directory in which time passes, and which refuses some requests.
+/// A directory store with a simulated clock and simulated outages.
 struct Aging {
     store: Box<dyn Store + Send>,
     now: Mutex<Timestamp>,
@@ -106,7 +107,7 @@ impl Store for Aging {
     }
 }
 
-/// Numbers that look random, and are the same in each run.
+/// A deterministic pseudorandom number generator.
 struct Numbers(u64);
 
 impl Numbers {
@@ -122,7 +123,7 @@ impl Numbers {
 struct Year {
     dir: TempDir,
     store: Aging,
-    /// Each backup of a node has a later name than the one before.
+    /// The time of each node's newest backup, so that backup names keep increasing.
     newest: BTreeMap<usize, Timestamp>,
     revision: i64,
 }
@@ -132,7 +133,7 @@ impl Year {
         self.dir.path().join(name)
     }
 
-    /// The newest backup of a node, as its clock says the time.
+    /// Writes a backup taken at the node's `clock` time, and returns the repository's path.
     fn back_up(&mut self, node: usize, clock: Timestamp) -> PathBuf {
         let second = SignedDuration::from_secs(1);
         let newest = self.newest.get(&node).map(|newest| *newest + second);
@@ -161,7 +162,7 @@ impl Year {
         record.sha256.insert(format!("snapshot_{name}.db"), sha256);
         (record.started_at, record.finished_at) = (clock, clock);
         record.node = NODES[node].into();
-        // The revisions of the two contents rise and fall.
+        // Alternating the two contents makes the revision go backward, so record no incarnation.
         record.life = None;
         std::fs::write(backup.join("backup.json"), record.to_json().unwrap()).unwrap();
         repository
@@ -183,7 +184,7 @@ impl Year {
         copy(&backup, &self.store, &states, &settings, clock, &Silent).is_ok()
     }
 
-    /// An object of the copies, which the store loses or damages.
+    /// Deletes, truncates or corrupts a random object in the store.
     fn harm(&self, numbers: &mut Numbers) {
         let all = self.store.list("lifeboat1").unwrap();
         let object = &all[numbers.below(all.len())];
@@ -229,7 +230,7 @@ fn after_a_year_with_all_that_goes_wrong_each_listed_copy_comes_back_and_each_mo
     for hour in 0..HOURS {
         let now = start + SignedDuration::from_hours(hour);
         *year.store.now.lock().unwrap() = now;
-        // The store is away for some hours each week.
+        // The store is unavailable for five hours each week.
         let is_away = hour % (7 * 24) < 5;
         year.store.is_away.store(is_away, Ordering::Relaxed);
         for node in 0..NODES.len() {
@@ -250,7 +251,7 @@ fn after_a_year_with_all_that_goes_wrong_each_listed_copy_comes_back_and_each_mo
             harmed += 1;
         }
         if hour == 5000 {
-            // All nodes are built again, with the same names.
+            // All nodes are rebuilt under the same names.
             for node in 0..NODES.len() {
                 std::fs::remove_dir_all(year.path(&format!("states-{node}"))).unwrap();
             }

@@ -1,6 +1,6 @@
-//! Schedules beside robfig/cron v3.0.1: the table was made by running it.
+//! Tests that schedules behave as in robfig/cron v3.0.1, which generated the expected table.
 //!
-//! It ends in 2023, because later rules of time zones depend on the version of the zone data.
+//! The table ends in 2023, because later time zone rules depend on the version of the zone data.
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
@@ -41,7 +41,7 @@ fn check_table(table: &str) -> usize {
 #[test]
 fn every_schedule_is_due_when_kubernetes_says() {
     assert!(check_table(include_str!("../robfig-v3.0.1.tsv")) > 500);
-    // A larger table than is kept, for whoever makes one.
+    // Optionally checks a larger table than the one in the repository.
     if let Ok(path) = std::env::var("LIFEBOAT_ROBFIG_TABLE") {
         println!(
             "{} rows",

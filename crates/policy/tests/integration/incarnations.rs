@@ -1,4 +1,5 @@
-//! Which backups stay when clusters are rebuilt, restored and repaired, whatever happens in between.
+//! Tests that retention keeps each incarnation's last backup through any sequence of rebuilds,
+//! restores and repairs.
 
 use jiff::{SignedDuration, Timestamp};
 use policy::incarnation::{Past, recorded_name, set_lives};
@@ -8,14 +9,14 @@ use proptest::prelude::*;
 use std::collections::BTreeMap;
 
 const KEPT: u64 = 3;
-/// So many lives are told apart.
+/// The maximum number of incarnations that retention tracks.
 const LIVES: usize = 16;
 const TIERS: Tiers = Tiers {
     hourly: 2,
     daily: 2,
 };
 
-/// The changes of `kubeadm init`, and of the first hours.
+/// The number of changes made by `kubeadm init` and in the cluster's first hours.
 const FIRST_CHANGES: i64 = 5000;
 
 /// An etcd cluster, and a node that backs it up.
@@ -23,14 +24,14 @@ const FIRST_CHANGES: i64 = 5000;
 struct Cluster {
     cluster_id: String,
     member_id: String,
-    /// What was written, each time something else: its number, and its first revision.
+    /// The unique number and the first revision of each batch of writes.
     written: Vec<(u64, i64)>,
     revision: i64,
     index: u64,
 }
 
 impl Cluster {
-    /// As `kubeadm init` makes it: always with the same ids.
+    /// Creates a cluster as `kubeadm init` does, always with the same IDs.
     fn new() -> Self {
         Cluster {
             cluster_id: "c".into(),
@@ -41,7 +42,7 @@ impl Cluster {
         }
     }
 
-    /// Whether this has everything that the other one had.
+    /// Returns whether this cluster has all of `other`'s writes.
     fn contains(&self, other: &Cluster) -> bool {
         self.written.starts_with(&other.written)
     }
@@ -57,28 +58,29 @@ impl Cluster {
 
 #[derive(Debug, Clone)]
 enum Step {
-    /// Writes, and entries of raft that write nothing.
+    /// Adds writes, and Raft entries that write nothing.
     Write {
         changes: u8,
         others: u8,
     },
     BackUp,
-    /// A backup of another member, which has not applied the newest changes yet, was copied here.
+    /// Imports a backup of another member that has not applied the newest changes yet.
     CopyOfMemberBehind,
-    /// Its first backup can be from before its first change.
+    /// Rebuilds the cluster. Its first backup may precede its first change.
     Rebuild {
         is_empty: bool,
     },
-    /// By `etcdutl`, which makes the ids as `kubeadm init` does, from one of the backups.
+    /// Restores a backup with `etcdutl`, which derives the same IDs as `kubeadm init`.
     Restore {
         from: usize,
         raised: bool,
     },
-    /// By this program: the cluster has another id.
+    /// Restores a backup with etcd-lifeboat, which gives the cluster a new ID.
     OwnRestore {
         from: usize,
     },
-    /// The data directory of a backup's moment comes back, for example with the disk of a virtual machine: ids and raft go on from there.
+    /// Reverts the data directory to the time of a backup, as a VM disk snapshot would. The IDs and
+    /// the Raft index continue from there.
     CopyBack {
         from: usize,
     },
@@ -86,11 +88,11 @@ enum Step {
     SetClock {
         hours: i32,
     },
-    /// The disk has damaged a backup.
+    /// Corrupts a backup.
     Damage {
         which: usize,
     },
-    /// A backup cannot be read in the next run.
+    /// Makes a backup unreadable during the next backup run.
     FailToRead {
         which: usize,
     },
@@ -119,15 +121,15 @@ struct World {
     now: Timestamp,
     made: u64,
     writes: u64,
-    /// Counts what began again.
+    /// The number of the current incarnation.
     life: u32,
     candidates: Vec<Candidate>,
-    /// What each backup of the node has, also of those that were removed, and its life.
+    /// The content and incarnation of every backup, including removed ones.
     content: BTreeMap<String, (Cluster, u32)>,
     damaged: Vec<String>,
-    /// What the next run cannot read.
+    /// The backup that the next run cannot read.
     unreadable: Option<String>,
-    /// Whether the last run could read all.
+    /// Whether the last run could read every backup.
     has_read_all: bool,
 }
 
@@ -161,7 +163,7 @@ impl World {
         self.life += 1;
     }
 
-    /// A person restores what has data.
+    /// Picks a backup to restore. Users only restore backups that have data.
     fn chosen(&self, from: usize) -> Option<Cluster> {
         let content = self.candidates.iter().map(|one| &self.content[&one.name].0);
         let worth_it = content.filter(|content| content.revision > FIRST_CHANGES);
@@ -213,7 +215,7 @@ impl World {
                 }
             }
             Step::Damage { which } => {
-                // Of more than two lost clusters, a damaged backup does not stay.
+                // Corrupt backups are retained for at most two previous clusters.
                 let mut candidates = self.candidates.iter_mut();
                 if self.damaged.len() < 2
                     && let Some(damaged) = candidates.nth(which)
@@ -260,7 +262,7 @@ impl World {
     fn prune(&mut self) {
         let unreadable = self.unreadable.take();
         self.has_read_all = unreadable.is_none();
-        // As the data shows it: the newest change up to the lower revision is the same.
+        // Two backups share a history if their newest change up to the lower revision matches.
         let compare = |one: &Candidate, other: &Candidate| {
             if [&one.name, &other.name].contains(&unreadable.as_ref().unwrap_or(&String::new())) {
                 return Past::Unreadable;
@@ -278,7 +280,7 @@ impl World {
             }
         };
         set_lives(&mut self.candidates, &compare);
-        // Older versions record no life, and a node can have both.
+        // Older versions record no incarnation, and a node can have backups of both kinds.
         if let Some(new) = self.candidates.last()
             && new.recorded_life.is_none()
             && new.sequence % 3 != 0
@@ -309,7 +311,7 @@ impl World {
         self.candidates.retain(|one| !is_gone(one));
     }
 
-    /// The last backup of each life stays for some days, unless another one has all of it.
+    /// Checks that each incarnation's last backup is retained, unless another one contains it.
     fn check(&self) {
         let mut last: BTreeMap<u32, &String> = BTreeMap::new();
         let number = |name: &str| name[1..].parse::<u64>().unwrap();
@@ -321,7 +323,7 @@ impl World {
         }
         for (life, name) in last.iter().rev().take(LIVES) {
             let lost = &self.content[*name].0;
-            // Instead of a damaged one, an earlier one of the same data can stay.
+            // An earlier backup of the same data may stand in for a corrupt one.
             let is_damaged = self.damaged.contains(name);
             let is_earlier = |one: &Cluster| !one.written.is_empty() && lost.contains(one);
             let mut kept = self.candidates.iter().map(|one| &self.content[&one.name].0);
@@ -342,7 +344,7 @@ impl World {
 }
 
 impl World {
-    /// One of three can always make room for a new one, and the newest one with data never does.
+    /// Checks that with three backups one can be removed for space, but never the newest with data.
     fn check_space(&self) {
         let freed_by = |names: &[&str]| names.len() as u64;
         let removals = removals_for_space(&self.candidates, 1, freed_by);
@@ -372,7 +374,7 @@ proptest! {
     }
 }
 
-/// How many backups stay after these steps and ten more backups.
+/// Returns how many backups are retained after these steps and ten more backups.
 fn kept_after(steps: &[Step]) -> usize {
     let mut world = World::new();
     let write = Step::Write {
@@ -397,7 +399,7 @@ fn kept_after(steps: &[Step]) -> usize {
 
 #[test]
 fn a_rebuilt_cluster_never_takes_the_place_of_the_lost_one() {
-    // Its first backup has a lower revision than the last one of the lost cluster, or a higher one.
+    // The rebuilt cluster's first revision may be below or above the lost cluster's last one.
     for changes in [5, 20, 40] {
         for is_empty in [false, true] {
             let write = Step::Write { changes, others: 0 };

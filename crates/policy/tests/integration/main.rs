@@ -1,4 +1,4 @@
-//! Integration tests of schedules, retention and backup metadata.
+//! Tests that schedules, retention and backup metadata behave as documented.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,

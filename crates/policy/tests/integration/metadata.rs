@@ -1,4 +1,4 @@
-//! Records that are on disks stay readable: one of each version, as it was written.
+//! Tests that backup metadata written in every format version stays readable.
 
 use policy::metadata::{Record, VERSION};
 use serde_json::Value;
@@ -28,7 +28,7 @@ fn old_records_are_read_with_all_that_is_in_them() {
         assert_eq!(record.members.len(), 3, "{name}");
         let is_later = name != "version-1-without-later-fields";
         assert_eq!(record.compared_at.is_some(), is_later);
-        // Nothing is lost, and nothing comes to it but what has a default.
+        // A round trip loses nothing, and only adds fields that have a default.
         let was: Value = serde_json::from_str(text).unwrap();
         let mut is = serde_json::to_value(&record).unwrap();
         if !is_later {

@@ -1,4 +1,4 @@
-//! What retention promises.
+//! Tests that retention, and removal to free disk space, delete the right backups.
 
 use jiff::{SignedDuration, Timestamp};
 use policy::incarnation::{Past, set_lives};
@@ -34,7 +34,7 @@ fn candidate(
     }
 }
 
-/// By their records alone.
+/// Assigns incarnations from the metadata alone.
 fn with_lives(candidates: &[Candidate]) -> Vec<Candidate> {
     let mut candidates = candidates.to_vec();
     set_lives(&mut candidates, &|_, _| Past::Same);
@@ -70,10 +70,10 @@ fn the_newest_backup_from_before_etcd_began_again_stays() {
     all.push(at(5, "m", 5));
     assert_eq!(names(&all, Policy::Number(3), None), ["b1", "b2"]);
     all.extend((6..=9).map(|n| at(n, "m", n as i64)));
-    // With the one before it, because a disk can damage the last one.
+    // The second-to-last backup is retained too, in case the last one becomes corrupt.
     let gone = ["b1", "b2", "b5", "b6"];
     assert_eq!(names(&all, Policy::Number(3), None), gone);
-    // Of several members in one directory, one may be behind.
+    // When several members share a directory, one of them may lag.
     let all: Vec<_> = (1..=6)
         .map(|n| match n % 2 {
             0 => at(n, "behind", 998 + n as i64),
@@ -89,10 +89,10 @@ fn of_many_former_clusters_the_last_two_keep_a_backup_and_for_a_week_all_of_them
     let mut all: Vec<_> = (0..12)
         .map(|n| candidate(n, "default", clusters[n as usize / 3], true, 10))
         .collect();
-    // Who has restored one backup after the other still has the first cluster.
+    // A user who has tried one restore after another still has the first cluster's backups.
     let gone = ["b0", "b3", "b6"];
     assert_eq!(names(&all, Policy::Number(3), None), gone);
-    // After a week, it is over.
+    // That protection ends after a week.
     for one in &mut all[9..] {
         one.started_at += SignedDuration::from_hours(7 * 24);
         one.sequence += 7 * 288;
@@ -104,7 +104,8 @@ fn of_many_former_clusters_the_last_two_keep_a_backup_and_for_a_week_all_of_them
     let without_real = ["b0", "b3", "b6"];
     assert_eq!(names(&all, Policy::Number(3), None), without_real);
     all[2].keys = 1;
-    // After 13 months, only the running one has backups. A clock that is a year ahead for a while changes nothing.
+    // After 13 months, only the running cluster has backups. A clock that is briefly a year ahead
+    // changes nothing.
     let year = SignedDuration::from_hours(397 * 24);
     all[11].started_at += year;
     assert_eq!(names(&all, Policy::Number(3), None), gone);
@@ -113,7 +114,8 @@ fn of_many_former_clusters_the_last_two_keep_a_backup_and_for_a_week_all_of_them
     for one in &mut all[9..] {
         one.sequence += 396 * 24;
     }
-    // Until then, the running one has replaced its first backups. The records know when it began.
+    // The running cluster's first backups are gone by then, so only the metadata can tell when it
+    // began.
     let gone = ["b0", "b1", "b2", "b3", "b4", "b5", "b6"];
     assert_eq!(names(&all, Policy::Number(3), None), gone);
     for one in &mut all[9..] {
@@ -154,7 +156,7 @@ fn a_backup_that_cannot_be_read_for_a_moment_costs_no_lost_cluster_its_last_one(
     };
     assert_eq!(gone_without(&[]), ["b3"]);
     assert_eq!(gone_without(&["b5"]), ["b3"]);
-    // It is unknown whether these are of a lost cluster.
+    // These backups might belong to a lost cluster.
     assert_eq!(gone_without(&["b3"]), [""; 0]);
     assert_eq!(gone_without(&["b6"]), [""; 0]);
 }
@@ -169,12 +171,12 @@ fn a_damaged_backup_stays_if_it_is_all_that_is_left_of_a_lost_cluster() {
         all.collect::<Vec<_>>()
     };
     assert_eq!(names(&all("lost")[1..], Policy::Number(3), None), ["b3"]);
-    // Another one of the same cluster is whole.
+    // Another backup of the same cluster is intact.
     assert_eq!(names(&all("lost"), Policy::Number(3), None), ["b2", "b3"]);
-    // It is of the running cluster.
+    // The corrupt backup belongs to the running cluster.
     let gone = ["b1", "b2", "b3"];
     assert_eq!(names(&all("running"), Policy::Number(3), None), gone);
-    // The ids are the same, as after `kubeadm init`: only the data is different, or cannot be read any more.
+    // The IDs are the same, as after `kubeadm init`; only the data differs or is unreadable.
     let gone_if = |past: Past| {
         let mut all = all("running")[1..].to_vec();
         set_lives(
@@ -230,12 +232,13 @@ fn a_short_disk_takes_nothing_in_vain_and_the_last_of_a_lost_cluster_only_after_
         .map(|n| candidate(n, "default", "old", true, 10))
         .collect();
     all.extend((4..=6).map(|n| candidate(n, "default", "new", true, 10)));
-    // 1 and 4 go first, and then 2, in case the disk damages 3: that is the last of its cluster. 5 and 6 are the two newest.
+    // 1 and 4 go first, then 2, the fallback for 3, which is its cluster's last backup. 5 and 6 are
+    // the two newest.
     assert_eq!(for_space(&all, 30), ["b1", "b4", "b2"]);
     assert_eq!(for_space(&all, 11), ["b1", "b4"]);
     assert_eq!(for_space(&all, 10), ["b1"]);
     assert_eq!(for_space(&all, 0), [""; 0]);
-    // Later, the running cluster needs the space more.
+    // After a day, the running cluster takes priority.
     for one in &mut all[3..] {
         one.started_at += SignedDuration::from_hours(25);
         one.sequence += 288;
@@ -259,7 +262,8 @@ fn a_short_disk_takes_unverified_backups_before_verified_ones() {
 
 #[test]
 fn backups_never_stop_because_the_disk_is_full_of_lost_clusters() {
-    // With room for three or four, after one or two restores within a day. The new backup needs the space of one.
+    // The disk fits three or four backups, and there were one or two restores within a day. The new
+    // backup needs the space of one.
     let of = |clusters: &[&str]| -> Vec<_> {
         let all = (1..).zip(clusters);
         all.map(|(n, cluster)| candidate(n, "default", cluster, true, 10))
@@ -268,12 +272,12 @@ fn backups_never_stop_because_the_disk_is_full_of_lost_clusters() {
     assert_eq!(for_space(&of(&["lost", "new", "new"]), 10), ["b2"]);
     let twice = of(&["lost", "tried", "new", "new"]);
     assert_eq!(for_space(&twice, 10), ["b3"]);
-    // The running cluster comes first, then the newer one of the lost ones.
+    // The running cluster has the highest priority, then the most recently lost one.
     assert_eq!(for_space(&twice, 20), ["b3", "b1"]);
     assert_eq!(for_space(&twice, 30), ["b3", "b1", "b2"]);
     let all = with_lives(&twice);
     assert_eq!(removals_for_space(&all, 31, freed(&all)), Err(30));
-    // An empty etcd is worth less than what was there before.
+    // Backups of an empty etcd are worth less than those from before it was emptied.
     let mut emptied = of(&["lost", "lost", "lost"]);
     for one in &mut emptied[1..] {
         one.revision = 1;
@@ -292,7 +296,7 @@ fn a_cluster_that_was_lost_on_friday_and_rebuilt_on_monday_keeps_its_last_backup
         one.started_at += hours(72);
     }
     assert_eq!(for_space(&all, 20), ["b2", "b3"]);
-    // The new one is still empty.
+    // The new cluster is still empty.
     for one in &mut all[1..] {
         one.cluster_id = "old".into();
         one.revision = 1;
@@ -323,7 +327,7 @@ fn an_emptied_etcd_takes_neither_the_place_nor_the_space_of_its_last_backup_with
     );
 }
 
-/// Nothing is shared: each frees its own size.
+/// Computes the space freed when backups share no blocks.
 fn freed(all: &[Candidate]) -> impl Fn(&[&str]) -> u64 {
     |names| {
         let gone = all.iter().filter(|one| names.contains(&one.name.as_str()));
@@ -337,7 +341,7 @@ fn where_all_space_is_shared_nothing_is_removed_for_space() {
         .map(|n| candidate(n, "default", "c", true, 10))
         .collect();
     assert_eq!(removals_for_space(&all, 1, |_| 0), Err(0));
-    // Two that share all they have free it together.
+    // Two backups that share all their blocks only free them together.
     let together = |names: &[&str]| if names.len() < 2 { 0 } else { 10 };
     let gone = removals_for_space(&all, 5, together).unwrap();
     let gone: Vec<_> = gone
@@ -376,7 +380,7 @@ fn what_somebody_holds_goes_for_no_reason_and_counts_toward_no_limit() {
     all[5].held = true;
     assert_eq!(names(&all, Policy::Number(3), None), ["b2"]);
     assert_eq!(names(&all, Policy::SizeBytes(20), None), ["b2", "b3"]);
-    // The two newest of the others stay as well.
+    // The two newest backups that are not held are retained too.
     assert_eq!(for_space(&all, 20), ["b2", "b3"]);
     assert_eq!(removals_for_space(&all, 21, freed(&all)), Err(20));
 }
@@ -414,7 +418,7 @@ proptest! {
                 || newest(&|other| other.cluster_id == one.cluster_id);
             prop_assert!(!is_newest || !gone.contains(&one.name));
         }
-        // What is left is stable: a second run removes nothing more.
+        // Retention is idempotent.
         let left: Vec<_> = all.into_iter().filter(|one| !gone.contains(&one.name)).collect();
         prop_assert_eq!(names(&left, policy, None), Vec::<String>::new());
     }
@@ -427,7 +431,7 @@ proptest! {
             .map(|(n, verified)| candidate(n, "default", "c", *verified, 1))
             .collect();
         let verified = all.iter().filter(|one| one.verified).count();
-        // Without a verified one, the newest damaged one may be all that is left.
+        // Without a verified backup, the newest corrupt one may be all that is left.
         let stays = if verified == 0 { all.len().min(1) } else { verified.min(2) };
         let may_go = all.len() - stays;
         let gone = for_space(&all, may_go as u64);
@@ -453,7 +457,7 @@ fn off_the_node_the_last_proven_backup_of_each_lost_cluster_stays_also_if_it_is_
     assert_eq!(last(&all), ["b4", "b3"]);
     all[2].verified = false;
     assert_eq!(last(&all), ["b4", "b2"]);
-    // Where etcd is still empty, what was there before has ended, too.
+    // While etcd is still empty, the incarnation before it also counts as ended.
     let mut emptied = of(&["lost", "lost", "lost"]);
     emptied[2].revision = 1;
     assert_eq!(last(&emptied), ["b2"]);

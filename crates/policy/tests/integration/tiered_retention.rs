@@ -1,4 +1,4 @@
-//! What history promises.
+//! Tests that tiered retention keeps the right hourly and daily backups.
 
 use jiff::{SignedDuration, Timestamp};
 use policy::retention::rules::{Candidate, Policy, removals};
@@ -9,7 +9,7 @@ const RULES: Rules = Rules {
     added: Tiers::DEFAULT,
 };
 
-/// The repository of a server that makes a backup every five minutes and keeps three.
+/// The repository of a server that takes a backup every five minutes and keeps three.
 struct Repository {
     candidates: Vec<Candidate>,
     rules: Option<Rules>,
@@ -62,7 +62,7 @@ impl Repository {
         self.candidates.retain(|candidate| !is_removed(candidate));
     }
 
-    /// When the history was made, oldest first.
+    /// Returns the start times of the hourly and daily backups, oldest first.
     fn history(&self) -> Vec<String> {
         let history = self.candidates.iter();
         let history = history.filter(|candidate| candidate.history_of.is_some());
@@ -91,7 +91,7 @@ fn after_a_week_there_is_a_day_of_hours_and_a_week_of_days_and_the_three_newest(
     }
     assert_eq!(all.newest(), 3);
     let history = all.history();
-    // 24 hours, and of the six days before today the first backup. Yesterday has hours, too.
+    // 24 hourly backups, plus the first backup of each of the six previous days.
     assert_eq!(history.len(), 24 + 6, "{history:?}");
     for (expected, place) in [
         ("2026-11-22T00:02:00Z", 0),
@@ -197,13 +197,14 @@ fn history_is_kept_by_itself_as_far_as_it_costs_little_and_the_number_decides() 
     };
     let rules = History::DEFAULT.rules(number, Cost::SharedPages, false);
     assert_eq!(rules, Some(short));
-    // A limit of the size is one for all.
+    // A size limit applies to all backups together.
     let by_size = Policy::SizeBytes(1);
     let rules = History::DEFAULT.rules(by_size, Cost::SharedPages, true);
     assert_eq!(rules.unwrap().added, Tiers::NONE);
     let rules = History::Unchanged.rules(number, Cost::SharedPages, true);
     assert_eq!(rules, None);
-    // What somebody has set counts everywhere. What is not set has its default, which is nothing where it would cost much.
+    // Explicit settings always apply. Unset tiers get their default, which is zero where backups
+    // share no pages.
     let kept = History::Kept {
         hourly: Some(2),
         daily: None,
@@ -234,7 +235,7 @@ fn where_each_backup_takes_its_whole_size_as_many_days_stay_as_have_room() {
         assert_eq!(history.len(), days, "{history:?}");
         assert!(history.iter().all(|one| one.contains("T00:02:00Z")));
         assert_eq!(all.newest(), 3);
-        // A node that was off for a month still has them. Only the new day takes a place.
+        // A node that was off for a month keeps them; only the new day displaces one.
         all.back_up(now + SignedDuration::from_hours(24 * 30));
         assert_eq!(all.history(), history.get(1..).unwrap_or_default());
     }
@@ -352,7 +353,7 @@ fn where_backups_no_longer_share_pages_the_hours_go_when_they_are_older_than_wha
     for minute in (0..300).step_by(5) {
         all.back_up(now + day * 8 + SignedDuration::from_mins(minute));
     }
-    // The days stay until newer ones take their places.
+    // Daily backups stay until newer ones displace them.
     assert_eq!(
         all.history(),
         [

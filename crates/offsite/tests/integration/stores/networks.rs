@@ -1,4 +1,5 @@
-//! What is between a node and its store in a company: a proxy, a certificate authority of its own, and buckets in other regions.
+//! Tests that stores are reachable through proxies, with private CAs and with restricted
+//! credentials, and that a wrong region is reported.
 
 use super::{open, open_with, secret};
 use offsite::download::foreign_snapshots;
@@ -51,7 +52,7 @@ fn a_proxy_leads_to_a_store_with_a_certificate_of_the_company() {
     assert_eq!(store.get("a", 1).unwrap(), "b");
     let to = format!("CONNECT {}", secure.address);
     assert_eq!(proxy.asked(), [to.clone(), to]);
-    // It is left out for this address.
+    // `NO_PROXY` bypasses the proxy.
     settings.push(("NO_PROXY", "127.0.0.0/8".into()));
     open(&settings).put("c", "d".into()).unwrap();
     assert_eq!(proxy.asked().len(), 2);
@@ -120,7 +121,8 @@ fn a_proxy_reads_requests_for_a_store_without_tls() {
 #[test]
 fn a_bucket_in_another_region_is_named_with_the_setting_for_it() {
     let others = HttpServer::start(|_| answer(404, ""));
-    // https://docs.aws.amazon.com/AmazonS3/latest/userguide/UsingBucket.html: without a place to go to.
+    // The response has no `Location` header:
+    // https://docs.aws.amazon.com/AmazonS3/latest/userguide/UsingBucket.html
     for status in [301, 400] {
         let store = HttpServer::start(move |_| {
             let head =
@@ -146,7 +148,7 @@ fn credentials_that_see_only_the_prefix_of_the_copies_are_enough() {
         return;
     };
     let behind = server.address.clone();
-    // As with a policy for `etcd/*`.
+    // Emulates a policy that only allows `etcd/*`.
     let line = HttpServer::start(move |request| {
         if !request.what.contains("etcd/") && !request.what.contains("prefix=etcd%2F") {
             return answer(403, "");

@@ -1,4 +1,4 @@
-//! Rules with which a bucket removes objects itself.
+//! Tests that bucket lifecycle rules that would delete backups too early are reported.
 
 use super::{BACKUPS, Node, Opened, open_with};
 use jiff::fmt::rfc2822::DateTimePrinter;
@@ -13,7 +13,7 @@ use test_support::object_stores::{BUCKET, PLAIN_BUCKET, S3};
 
 const DAY: SignedDuration = SignedDuration::from_hours(24);
 
-/// The name and the days of the rule for an object.
+/// Maps an object's name to the ID of its rule and its lifetime in days.
 type Rules = fn(&str) -> (&'static str, i32);
 
 const OF_BUCKET: Rules = |_| ("old", 30);
@@ -22,13 +22,14 @@ const PRINTED: Rules = |name| match name.contains("/m/") {
     false => ("etcd-copies-backups-h", 32),
 };
 
-/// A bucket that names its rules as Amazon and MinIO do: <https://docs.aws.amazon.com/AmazonS3/latest/API/API_PutObject.html>
+/// A bucket that reports its lifecycle rules as Amazon S3 and MinIO do:
+/// <https://docs.aws.amazon.com/AmazonS3/latest/API/API_PutObject.html>
 struct WithRules {
     node: Node,
     rules: Arc<Mutex<Rules>>,
     store: Opened,
     copies: usize,
-    /// The same for all copies, so that no month begins between two of them.
+    /// The time of every upload, so that no month boundary falls between two of them.
     now: Timestamp,
     _servers: (S3, HttpServer),
 }
@@ -71,7 +72,7 @@ impl WithRules {
         })
     }
 
-    /// What the node says after its next copy. Only the first one is that of the month.
+    /// Uploads a backup and returns the reported problem. Only the first upload is a monthly one.
     fn problem(&mut self) -> String {
         let backup = self.node.same_again(self.copies);
         self.copies += 1;
@@ -90,7 +91,7 @@ fn a_rule_that_removes_copies_before_their_time_is_named_until_the_printed_ones_
     let findings = probe(&*bucket.store).findings;
     let found = findings.iter().find(|one| one.check == "lifecycle");
     assert!(found.unwrap().result.contains("after 30 days"));
-    // The second copy itself stays for less than 30 days, but that of the month is still in danger.
+    // The second upload is retained for less than 30 days, but the monthly one is still at risk.
     for _ in 0..2 {
         assert!(bucket.problem().contains("after 30 days"));
     }

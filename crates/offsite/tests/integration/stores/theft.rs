@@ -1,4 +1,5 @@
-//! What somebody can do to the copies who has stolen the credentials of a node, and the commands that prevent it.
+//! Tests that the probe finds what a node's stolen credentials could do to off-site backups, and
+//! that the printed commands prevent it.
 
 use super::{BACKUPS, Node, Opened, open_with};
 use jiff::Timestamp;
@@ -25,7 +26,7 @@ fn probe_in(place: &str, settings: &[(&str, String)]) -> (Opened, Theft) {
     (store, theft.unwrap())
 }
 
-/// What each printed command gives to the program that it starts, by the names of the flags.
+/// Runs the printed commands against stub programs, and returns each one's flags and values.
 fn run_as_printed(place: &str, store: &Opened, theft: &Theft) -> Vec<BTreeMap<String, String>> {
     let place: StoreUrl = place.parse().unwrap();
     let steps = protection(&place, store.software().as_deref(), theft, Timestamp::now());
@@ -91,7 +92,7 @@ fn versions_do_not_help_against_who_can_remove_them_and_probe_leaves_none() {
 
 #[test]
 fn with_the_rights_that_are_printed_a_node_makes_copies_and_nobody_can_destroy_them() {
-    // It refuses policies for a part of a bucket whose name it has to decode.
+    // SeaweedFS rejects policies for a prefix that needs URL decoding.
     if is_used("seaweedfs") {
         return;
     }
@@ -99,7 +100,7 @@ fn with_the_rights_that_are_printed_a_node_makes_copies_and_nobody_can_destroy_t
     let Some(server) = S3::start(node.dir.path()) else {
         return;
     };
-    // With characters that the protocol encodes, and one that a shell reads.
+    // The prefix has characters that need URL encoding, and one that needs shell quoting.
     let place = format!("s3://{BUCKET}/köln's/~etcd");
     let (store, theft) = probe_in(&place, &server.settings());
     if is_used("minio") {
@@ -128,7 +129,7 @@ fn with_the_rights_that_are_printed_a_node_makes_copies_and_nobody_can_destroy_t
     assert_eq!(node.assert_all_come_back(&*administrator, "both"), 2);
 }
 
-/// What a policy of Amazon calls a request, and what it is about.
+/// Returns the IAM action and resource of a request.
 fn action_of(request: &Request) -> (&'static str, String) {
     let (method, url) = request.what.split_once(' ').unwrap();
     let (path, query) = url.split_once('?').unwrap_or((url, ""));
@@ -143,7 +144,8 @@ fn action_of(request: &Request) -> (&'static str, String) {
     (action, format!("arn:aws:s3:::{path}"))
 }
 
-/// Whether a statement is about a request: <https://docs.aws.amazon.com/IAM/latest/UserGuide/reference_policies_evaluation-logic.html>
+/// Returns whether a policy statement applies to a request:
+/// <https://docs.aws.amazon.com/IAM/latest/UserGuide/reference_policies_evaluation-logic.html>
 fn is_about(statement: &Value, request: &Request) -> bool {
     let (action, resource) = action_of(request);
     let texts = |name: &str| match &statement[name] {
@@ -210,7 +212,7 @@ fn on_amazon_the_printed_policies_let_nobody_overwrite_or_remove_a_copy() {
     assert_eq!(theft.harm(), Harm::None, "{theft:?}");
     node.copy(BACKUPS[0], &*store).unwrap();
 
-    // Without the rights of the user, the bucket alone prevents that copies are overwritten.
+    // The bucket policy prevents overwrites even without the user's policy.
     policies.lock().unwrap().pop();
     let anything = serde_json::json!({"Effect": "Allow", "Action": ["s3:PutObject", "s3:ListBucket"], "Resource": "*"});
     let anything = serde_json::json!({"Statement": [anything]});

@@ -1,4 +1,4 @@
-//! Stores that cannot do everything, or do not want to.
+//! Tests that uploads, listing and pruning cope with stores that lack features or refuse requests.
 
 use super::broken::Broken;
 use super::open;
@@ -51,7 +51,7 @@ fn a_store_that_still_works_on_a_lost_request_is_asked_again() {
         }
         let busy = "<Error><Code>ConditionalRequestConflict</Code><Message>no</Message></Error>";
         match writes.fetch_add(1, Ordering::Relaxed) {
-            // The store has not got it.
+            // The request never reaches the store.
             0 => Vec::new(),
             1 => answer(409, busy),
             _ => request.pass_on(&to, &body),
