@@ -7,7 +7,7 @@ use std::io;
 pub enum SegmentError {
     #[error("read failed: {0}")]
     Read(#[from] io::Error),
-    #[error("corrupt segment: {0}")]
+    #[error("the change log file is corrupt ({0})")]
     Damaged(&'static str),
     #[error(
         "unsupported segment format version {found} (this binary supports up to version \

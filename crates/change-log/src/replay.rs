@@ -38,7 +38,7 @@ pub enum ChangesError {
     Missing { after: i64 },
     #[error(
         "the change log does not match this backup. Either they come from different clusters, or \
-         etcd was reset or restored between them"
+         one of them is from before etcd was reset or restored"
     )]
     OtherLife,
     #[error(

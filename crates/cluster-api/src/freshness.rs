@@ -88,7 +88,7 @@ fn why(node: &NodeView<'_>) -> String {
         .and_then(|reported| reported.last_verified.as_ref())
     {
         Some(newest) => format!(
-            "the latest verified backup finished at {}",
+            "the most recent verified backup finished at {}",
             newest.finished_at
         ),
         None => "no verified backup".to_string(),
@@ -119,7 +119,7 @@ fn why(node: &NodeView<'_>) -> String {
 fn why_other(etcd: &OtherEtcdStatus) -> String {
     let has = match &etcd.last_verified {
         Some(newest) => format!(
-            "the latest verified backup of etcd instance {} finished at {}",
+            "the most recent verified backup of etcd instance {} finished at {}",
             etcd.name, newest.finished_at
         ),
         None => format!("no verified backup of etcd instance {}", etcd.name),

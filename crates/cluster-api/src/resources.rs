@@ -278,8 +278,8 @@ pub struct NodeBackupStatus {
     /// The state of the node's change log. It is omitted if the node has no change log.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub change_log: Option<ChangeLogStatus>,
-    /// Earlier incarnations of the etcd cluster for which the node still has backups. Each reset or
-    /// restore of etcd starts a new incarnation. At most 8 are listed.
+    /// The previous clusters for which the node still has backups. A previous cluster is the
+    /// cluster as it was before etcd was reset or restored. At most 8 are listed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 8))]
     pub former_clusters: Vec<FormerClusterStatus>,
@@ -322,7 +322,7 @@ pub struct HistoryStatus {
     pub not_kept_because: Option<String>,
 }
 
-/// An earlier incarnation of the etcd cluster, from before a reset or restore.
+/// The cluster as it was before etcd was reset or restored.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase", default)]
 pub struct FormerClusterStatus {

@@ -214,7 +214,7 @@ pub(super) fn read(files: &dyn NodeFiles, path: &str) -> Result<Option<String>, 
 pub(super) fn not_visible(what: &str, dir: &str) -> String {
     let flag = ShellCommand::fragment().option("--node-directory=", dir);
     format!(
-        "{what} does not exist or is not visible to this process; to mount it into the backup \
+        "{what} does not exist or is not visible to this process. To mount it into the backup \
          pods, reinstall the operator with {flag}"
     )
 }
@@ -270,7 +270,7 @@ impl FoundMember<'_> {
             if found.is_none() && !self.clients.is_empty() {
                 let names: Vec<_> = self.clients.iter().map(|(cert, _)| cert.as_str()).collect();
                 return Err(incomplete(format!(
-                    "no client certificate with a matching key file found; tried {}",
+                    "cannot find a client certificate and its key; tried {}",
                     names.join(" and ")
                 )));
             }

@@ -198,8 +198,8 @@ impl<'s> Content<'s> {
         } = observer;
         if leases.missing > 0 {
             let problem = format!(
-                "some keys will never expire because their lease does not exist (count: {}, \
-                 example lease: {})",
+                "some keys will never expire because their lease does not exist (affected keys: \
+                 {}, example lease ID: {})",
                 leases.missing, leases.example
             );
             findings.push(in_bucket(LEASE_BUCKET, problem).as_warning());
@@ -440,7 +440,7 @@ impl<'s> Content<'s> {
 fn alarm_warning(member: u64, alarm: u64) -> Problem {
     let name = match alarm {
         NO_SPACE => "NOSPACE (the database reached its quota)".to_string(),
-        2 => "CORRUPT (its data differs from that of the other members)".to_string(),
+        2 => "CORRUPT (etcd detected a data mismatch between members)".to_string(),
         other => format!("unknown type {other}"),
     };
     Problem::Warning(format!("member {member:x} has an active alarm: {name}"))

@@ -317,7 +317,7 @@ fn a_key_attached_to_a_lease_that_does_not_exist_is_a_warning() {
     assert_eq!(
         warnings,
         [
-            "bucket \"lease\": some keys will never expire because their lease does not exist (count: 1, example lease: 1234)"
+            "bucket \"lease\": some keys will never expire because their lease does not exist (affected keys: 1, example lease ID: 1234)"
         ]
     );
 }

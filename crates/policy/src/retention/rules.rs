@@ -332,7 +332,7 @@ pub enum NotForgotten {
     #[error("this backup is on hold; release it first with `etcd-lifeboat hold --release NAME`")]
     Held,
     #[error(
-        "this backup is unreadable, so --forget cannot tell which cluster it belongs to; if you \
+        "this backup is unreadable, so --forget cannot tell which cluster it belongs to. If you \
          no longer need it, delete its directory manually"
     )]
     Unreadable,

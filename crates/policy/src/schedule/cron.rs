@@ -231,8 +231,9 @@ pub fn unexpected(schedule: &str) -> Option<String> {
                 .collect();
             return Some(format!(
                 "{schedule:?} does not run every {step}{unit}. The step restarts every \
-                 {above} and matches only {}. For a fixed interval, use @every {step}{unit}",
-                at.join(", ")
+                 {above}, so \"*/{step}\" is the same as \"{}\". For a fixed interval, use \
+                 @every {step}{unit}",
+                at.join(",")
             ));
         }
     }
@@ -510,12 +511,12 @@ mod tests {
         for (schedule, told) in [
             (
                 "*/90 * * * *",
-                "every hour and matches only 0. For a fixed interval, use @every 90m",
+                r#"hour, so "*/90" is the same as "0". For a fixed interval, use @every 90m"#,
             ),
-            ("*/45 * * * *", "matches only 0, 45."),
+            ("*/45 * * * *", r#"is the same as "0,45"."#),
             (
                 "0 */5 * * *",
-                "every day and matches only 0, 5, 10, 15, 20.",
+                r#"every day, so "*/5" is the same as "0,5,10,15,20"."#,
             ),
             ("* 3 * * *", "every minute during the specified hours"),
             ("0 3 1-7 * mon", "not only when both do"),

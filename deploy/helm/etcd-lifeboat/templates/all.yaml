@@ -506,10 +506,10 @@ spec:
                 type: object
               formerClusters:
                 description: |-
-                  Earlier incarnations of the etcd cluster for which the node still has backups. Each reset or
-                  restore of etcd starts a new incarnation. At most 8 are listed.
+                  The previous clusters for which the node still has backups. A previous cluster is the
+                  cluster as it was before etcd was reset or restored. At most 8 are listed.
                 items:
-                  description: An earlier incarnation of the etcd cluster, from before a reset or restore.
+                  description: The cluster as it was before etcd was reset or restored.
                   properties:
                     description:
                       description: A human-readable description of the cluster before the reset or restore.
