@@ -11,13 +11,13 @@ use std::fmt;
 use std::path::PathBuf;
 use text::shell::ShellCommand;
 
-/// What to back up on a node.
+/// The backup settings for each etcd instance on a node.
 pub struct NodeRuns {
-    /// The etcd with all objects of Kubernetes.
+    /// The primary etcd instance of the Kubernetes cluster.
     pub main: RunSettings,
-    /// Other etcds, each with a part of the objects.
+    /// Additional instances, each of which stores a subset of the objects.
     pub others: Vec<RunSettings>,
-    /// Whether neither a flag nor a file names an endpoint, so that the default endpoint is used.
+    /// Whether the default endpoint is used because no flag or file specifies one.
     pub is_guessed: bool,
 }
 
@@ -42,13 +42,13 @@ pub struct NodeOptions {
     pub reserve_bytes: Option<u64>,
 }
 
-/// Why nothing is backed up on a node.
+/// The reason why this node cannot be backed up.
 #[derive(Debug)]
 pub struct NodeProblem {
     text: String,
-    /// The message where it is already said that the node has no etcd.
+    /// The message to use where the context already says that the node has no etcd.
     pub short: String,
-    /// Whether the node has no etcd, or something is wrong.
+    /// Distinguishes a node without etcd from a failure.
     pub reason: Reason,
 }
 
@@ -96,13 +96,14 @@ impl NodeOptions {
         }
     }
 
-    /// The platform that runs etcd. A variable of etcdctl can name the endpoint of a platform, too, and its etcd stays that of the platform.
+    /// Returns the platform that runs etcd. It is detected even if the endpoint is explicit,
+    /// because an etcdctl environment variable may point at the platform's own member.
     pub fn platform(&self) -> Result<Platform, NodeProblem> {
         let named = self.find()?;
         Ok(self.configured(&named).unwrap_or(named).platform)
     }
 
-    /// What the node's files say about the member that `--endpoints` names.
+    /// Returns the node's configuration for the member that `--endpoints` specifies.
     fn configured(&self, named: &FoundEtcd) -> Option<FoundEtcd> {
         self.endpoints.as_ref()?;
         let port = |url: &str| {
@@ -113,7 +114,6 @@ impl NodeOptions {
         (port(&found.endpoint) == port(&named.endpoint)).then_some(found)
     }
 
-    /// What to back up on this node.
     pub fn runs(&self, origin: &str, trigger: Trigger) -> Result<NodeRuns, NodeProblem> {
         let found = self.find()?;
         let host_root = HostRoot(&self.host_root);
@@ -156,7 +156,7 @@ impl NodeOptions {
         let mut others = Vec::new();
         let mut not_backed_up = Vec::new();
         for etcd in found.others {
-            // One that is elsewhere is backed up where its members are.
+            // Remote instances are backed up on the nodes that run their members.
             let Some(endpoint) = etcd.endpoints.iter().find(|endpoint| is_here(endpoint)) else {
                 not_backed_up.push(format!(
                     "etcd instance {} is not backed up on this node because none of its members \
@@ -178,7 +178,7 @@ impl NodeOptions {
                 connection,
                 metrics_urls: Vec::new(),
                 etcd: Some(etcd.name),
-                // Its data is in another directory.
+                // This instance does not share the primary's data directory.
                 data_dir: None,
                 source: None,
                 ..main.clone()
@@ -188,7 +188,7 @@ impl NodeOptions {
         main.resources = self.resources(&host_root, &found.archive_root, &found.resources);
         main.warnings = found.missing;
         main.archive_missing = match self.config_dir {
-            // Somebody chose what is archived.
+            // The user chose what to archive.
             Some(_) => Vec::new(),
             None => found.not_archived,
         };
@@ -210,7 +210,7 @@ impl NodeOptions {
         })
     }
 
-    /// The files to archive: a root directory, and paths below it.
+    /// Returns the archive's root directory and the paths to include.
     fn resources(
         &self,
         host_root: &HostRoot<'_>,
@@ -224,7 +224,7 @@ impl NodeOptions {
                 found.iter().map(|path| host_root.path(path)).collect(),
             ),
         };
-        // If a path is a symbolic link, its target belongs into the archive, too.
+        // Also archive the targets of symbolic links.
         let linked: Vec<_> = paths
             .iter()
             .filter(|path| path.is_symlink())
@@ -235,7 +235,6 @@ impl NodeOptions {
         (!paths.is_empty()).then_some((root, paths))
     }
 
-    /// The name of the node in the cluster, or the host name.
     pub fn node_name(&self) -> String {
         self.node_name.clone().unwrap_or_else(|| {
             let name = rustix::system::uname();
@@ -244,7 +243,7 @@ impl NodeOptions {
     }
 }
 
-/// Selects the endpoint that is on this node, because a backup is always of the node's own member.
+/// Selects the local endpoint, because a node backs up only its own member.
 fn own_endpoint(endpoints: &str) -> Result<String, NodeProblem> {
     let all: Vec<_> = endpoints
         .split(',')

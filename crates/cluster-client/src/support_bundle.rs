@@ -22,16 +22,16 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
-/// Of the end of each log.
+/// Only the tail of each log is collected.
 const LOG_LINES: i64 = 5000;
 const LOG_BYTES: i64 = 4 << 20;
 
-/// Objects that are collected: group, version and name of the resource.
+/// A resource type to collect.
 struct ResourceType {
     group: &'static str,
     version: &'static str,
     kind: &'static str,
-    /// Only those in the namespace of the operator.
+    /// Whether to collect only from the operator's namespace.
     in_namespace: bool,
 }
 
@@ -61,7 +61,7 @@ const fn in_namespace(
     }
 }
 
-/// What is in the group that the cluster has it in.
+/// Returns the backup resource types in the API group that the cluster uses.
 const fn backups(group: Group) -> [ResourceType; 2] {
     let (backups, requests) = match group {
         Group::Lifeboat => (Group::OWN, Group::OWN),
@@ -91,7 +91,6 @@ const OBJECTS: [ResourceType; 15] = [
     in_namespace("networking.k8s.io", "v1", "NetworkPolicy"),
 ];
 
-/// A failure to write the bundle.
 #[derive(Debug, thiserror::Error)]
 pub enum BundleError {
     #[error("cannot create directory {path}")]
@@ -104,7 +103,7 @@ pub enum BundleError {
     Yaml(#[from] serde_saphyr::ser::Error),
 }
 
-/// Something that could not be collected.
+/// An item that could not be collected.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot {action}: {cause}")]
 pub struct Problem {
@@ -128,7 +127,6 @@ impl From<kube::Error> for Cause {
     }
 }
 
-/// A support bundle on disk.
 pub struct Bundle {
     pub path: PathBuf,
     pub problems: Vec<Problem>,
@@ -194,7 +192,7 @@ async fn collect(client: &Client, bundle: &mut Bundle, now: Timestamp) -> Result
         Ok(Err(error)) => bundle.cannot("read the backup status", error),
         Err(_) => bundle.cannot("read the backup status", Cause::ApiServerTimeout),
     }
-    // Without an answer, there is no object to list either.
+    // If the API group cannot be read, the objects cannot be listed either.
     let reading = tokio::time::timeout(ANSWER_WITHIN, read_group(client));
     let group = reading
         .await
@@ -225,7 +223,7 @@ async fn collect(client: &Client, bundle: &mut Bundle, now: Timestamp) -> Result
     .await
 }
 
-/// Where objects are: in the cluster, or in one of the namespaces that the operator can have.
+/// Returns the namespaces to search, or a single `None` for a cluster-scoped resource.
 fn namespaces(objects: &ResourceType) -> Vec<Option<&'static str>> {
     if !objects.in_namespace {
         return vec![None];
@@ -235,7 +233,7 @@ fn namespaces(objects: &ResourceType) -> Vec<Option<&'static str>> {
         Some(default_namespace(true)),
     ];
     if objects.kind == "Event" {
-        // Those about cluster-scoped objects.
+        // Events about cluster-scoped objects are recorded here.
         all.push(Some("default"));
     }
     all
@@ -260,7 +258,7 @@ async fn list(
     let listing = all.list(&params);
     let listed = match tokio::time::timeout(ANSWER_WITHIN, listing).await {
         Err(_) => Err(Cause::ApiServerTimeout),
-        // Without its CRD there is none.
+        // The CRD is not installed.
         Ok(Err(kube::Error::Api(status))) if status.code == 404 => Ok(Vec::new()),
         Ok(Err(error)) => Err(error.into()),
         Ok(Ok(list)) => Ok(list
@@ -273,7 +271,7 @@ async fn list(
     (name, listed)
 }
 
-/// On OpenShift, and in the namespace `default`, there are objects of others.
+/// Filters out unrelated objects, which share the namespace on OpenShift and in `default`.
 fn is_ours(kind: &str, object: &DynamicObject) -> bool {
     let text = |path: &str| object.data.pointer(path).and_then(Value::as_str);
     match kind {
@@ -293,10 +291,10 @@ fn is_ours(kind: &str, object: &DynamicObject) -> bool {
     }
 }
 
-/// Parts of the names of what the operator creates.
+/// Substrings of the names of objects that the operator creates.
 const NAMES: [&str; 3] = ["etcd-lifeboat", "backup-server", "etcd-backup"];
 
-/// Label `app` of our pods, and of what creates them.
+/// Values of the `app` label on etcd-lifeboat's pods and their workloads.
 const APPS: [&str; 5] = [SERVER_APP, OPERATOR_APP, JOB_APP, CRON_APP, VOLUME_APP];
 
 fn has_label(object: &DynamicObject) -> bool {
@@ -304,11 +302,11 @@ fn has_label(object: &DynamicObject) -> bool {
     app.is_some_and(|app| APPS.contains(&app.as_str()))
 }
 
-/// An object without what nobody needs, and without what could be a secret.
+/// Removes irrelevant and potentially sensitive fields.
 fn redacted(resource: &ApiResource, kind: &str, mut object: DynamicObject) -> Value {
     object.metadata.managed_fields = None;
     let annotations = object.annotations_mut();
-    // A copy of the whole object, as somebody has applied it.
+    // This annotation holds an unredacted copy of the object.
     annotations.remove("kubectl.kubernetes.io/last-applied-configuration");
     if kind == "Node" {
         let kept = [
@@ -329,7 +327,7 @@ fn redacted(resource: &ApiResource, kind: &str, mut object: DynamicObject) -> Va
         });
     }
     if kind == "StorageClass" {
-        // Its parameters can have passwords.
+        // StorageClass parameters can contain passwords.
         without_parameters(&mut object);
     }
     without_values(&mut object.data);
@@ -355,7 +353,7 @@ fn without_parameters(object: &mut DynamicObject) {
     }
 }
 
-/// Removes the values of environment variables: somebody may have added a password to a pod.
+/// Redacts the values of environment variables, which may contain passwords.
 fn without_values(value: &mut Value) {
     match value {
         Value::Object(fields) => {
@@ -404,8 +402,8 @@ async fn crds(client: &Client, group: Group, bundle: &mut Bundle) -> Result<(), 
     bundle.write("customresourcedefinitions.yaml", &yaml(&found)?)
 }
 
-/// The ends of the logs of the pods with these labels, and of what ran before in their containers. If `container` is `None`, each of the
-/// pods has only one.
+/// Collects the current and previous logs of the pods that match `labels`. `container` may be
+/// `None` only for single-container pods.
 async fn logs(
     client: &Client,
     namespace: &str,

@@ -1,6 +1,7 @@
 //! Deletes the objects that fill etcd through the API server, with the user's permissions.
 //!
-//! Each object goes by its uid, so one that was made again stays. What fails does not hold up the others, and the same command goes on later.
+//! Deletions are conditional on the UID, so recreated objects survive. A failure does not block
+//! other deletions, and rerunning the command resumes.
 
 use crate::plan::Deletion;
 use cluster_client::api_error_message;
@@ -14,22 +15,20 @@ use std::fmt;
 use std::time::{Duration, Instant};
 use text::escape::one_line;
 
-/// Objects of a page. Larger ones let the API server wait for too long when the objects are large.
+/// Larger pages take the API server too long if the objects are large.
 const PAGE: u32 = 500;
-/// How many objects are deleted at the same time.
 const AT_ONCE: usize = 32;
 const TELL_EVERY: Duration = Duration::from_secs(5);
-/// A busy API server refuses some requests.
+/// A busy API server rejects some requests.
 const TRIES: usize = 4;
 const TRY_AGAIN_AFTER: Duration = Duration::from_secs(2);
-/// How many reasons are named.
+/// The maximum number of distinct failure reasons to report.
 const MAX_REASONS: usize = 5;
-/// A list that takes longer than some minutes has to begin again.
+/// A list must restart when its continue token expires, which takes a few minutes.
 const MAX_LISTS: usize = 100;
 
 type Metadata = PartialObjectMeta<DynamicObject>;
 
-/// Why the objects of a kind were not counted or deleted.
 #[derive(Debug, thiserror::Error)]
 pub enum DeleteError {
     #[error("cannot list {kind}: {}", api_error_message(error))]
@@ -45,7 +44,7 @@ pub enum DeleteError {
     },
 }
 
-/// Progress with the objects of one kind.
+/// Progress in counting or deleting one resource type.
 #[derive(Debug)]
 pub enum Event {
     Counting(String),
@@ -89,27 +88,25 @@ impl fmt::Display for Event {
     }
 }
 
-/// The objects of a kind.
+/// The objects of one resource type that were counted for deletion.
 pub struct Flood {
     pub deletion: Deletion,
     resource: ApiResource,
-    /// How many can be deleted.
+    /// The number of deletable objects.
     pub objects: u64,
-    /// How many stay, because etcd refuses to remove their finalizers while it is full.
+    /// The number of objects with finalizers, which cannot be removed while etcd is full.
     pub held: u64,
     /// The revision at which they were counted, which precedes the backup.
     revision: Option<u64>,
 }
 
-/// One page of a list.
 struct Page {
     items: Vec<Metadata>,
-    /// The token for the next page.
+    /// The continue token.
     more: Option<String>,
     revision: Option<u64>,
 }
 
-/// What became of the objects.
 #[derive(Default)]
 struct Outcome {
     deleted: u64,
@@ -118,14 +115,14 @@ struct Outcome {
 }
 
 impl Flood {
-    /// Counts the objects. `None` if the cluster does not have this kind.
+    /// Counts the objects, or returns `None` if the cluster does not serve the resource type.
     async fn count(client: &Client, deletion: Deletion) -> Result<Option<Self>, DeleteError> {
         let kind = deletion.kind();
         let group = match discovery::group(client, deletion.group).await {
             Err(kube::Error::Discovery(_)) => return Ok(None),
             group => group.map_err(|error| failed(&kind, error))?,
         };
-        // The preferred version of a group does not have all kinds.
+        // A group's preferred version may not include all of its resources.
         let resources = group.resources_by_stability();
         let resource = resources.into_iter().map(|(resource, _)| resource);
         let Some(resource) = resource
@@ -173,7 +170,7 @@ impl Flood {
         Api::all_with(client.clone(), &self.resource)
     }
 
-    /// Some objects, and how to ask for the next ones.
+    /// Fetches one page, retrying transient errors.
     async fn page(&self, client: &Client, next: Option<String>) -> Result<Page, kube::Error> {
         let mut params = ListParams::default().limit(PAGE);
         params.continue_token = next;
@@ -197,7 +194,7 @@ impl Flood {
         })
     }
 
-    /// Whether an object was written after the count, so that the backup may not contain it.
+    /// Returns whether an object was written after the count, so the backup may not contain it.
     fn is_newer(&self, one: &Metadata) -> bool {
         let written = one
             .resource_version()
@@ -217,13 +214,12 @@ impl Flood {
             resource_version: one.resource_version(),
         });
         match api.delete(&one.name_any(), &params).await {
-            // Somebody else was faster.
+            // Already deleted.
             Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
             deleted => deleted.map(|_| ()),
         }
     }
 
-    /// Deletes all of them, page after page.
     async fn delete(&self, client: &Client, sink: &dyn Fn(Event)) -> Result<Outcome, DeleteError> {
         let kind = self.deletion.kind();
         let mut outcome = Outcome::default();
@@ -262,7 +258,7 @@ impl Flood {
                     });
                 }
             }
-            // What holds for each of hundreds holds for all.
+            // If every deletion on a page fails, the rest would fail too.
             if !page.is_empty() && outcome.deleted == before && passes == 1 {
                 return Err(DeleteError::Delete {
                     kind,
@@ -276,7 +272,7 @@ impl Flood {
                     return Ok(outcome);
                 }
                 passes += 1;
-                // Once more from the beginning, for those that have failed.
+                // Start another pass to retry the failed deletions.
                 outcome.failed.clear();
                 tokio::time::sleep(TRY_AGAIN_AFTER).await;
             }
@@ -286,7 +282,7 @@ impl Flood {
 
 impl Outcome {
     fn add(&mut self, name: &str, message: &str) {
-        // The same reason holds for many objects.
+        // Strip the object's name so that identical reasons are grouped.
         let reason = message.replace(&format!("\"{name}\" "), "");
         let is_known = self.failed.contains_key(&reason);
         let reason = match is_known || self.failed.len() < MAX_REASONS {
@@ -309,12 +305,11 @@ fn is_held(one: &Metadata) -> bool {
     !one.finalizers().is_empty()
 }
 
-/// Whether the list has to begin again, because etcd does not have its revision any more.
+/// Returns whether the list must restart because its revision was compacted.
 fn is_too_old(error: &kube::Error) -> bool {
     matches!(error, kube::Error::Api(status) if status.code == 410)
 }
 
-/// Whether the same request can succeed a moment later.
 fn can_pass(error: &kube::Error) -> bool {
     match error {
         kube::Error::Api(status) => status.code == 429 || status.code >= 500,
@@ -329,10 +324,7 @@ fn failed(kind: &str, error: kube::Error) -> DeleteError {
     }
 }
 
-/// Counts the objects of each kind that the cluster has.
-///
-/// # Errors
-/// A kind cannot be listed.
+/// Counts the objects of each `wanted` resource type that the cluster serves.
 pub async fn count(
     client: &Client,
     wanted: &[Deletion],

@@ -25,14 +25,14 @@ fn lines(refusals: &[Refusal]) -> String {
     lines.join("\n  also: ")
 }
 
-/// Creates an error with this text.
+/// Creates an error from a format string.
 macro_rules! problem {
     ($($text:tt)*) => {
         recovery::RecoveryError::InTheWay(format!($($text)*))
     };
 }
 
-/// Returns an error with this text.
+/// Returns early with a formatted error.
 macro_rules! bail {
     ($($text:tt)*) => {
         return Err($crate::error::problem!($($text)*).into())

@@ -11,6 +11,8 @@
 //! - `auto_defrag`: defragments the local member unattended, in its time slot.
 //! - `member_ops`: defragments a member or transfers leadership.
 //! - `wait`: waits for members that are busy or restarting.
+//! - `delete_objects`, `local_api_server`: delete objects in bulk through the API server.
+//! - `remote`: runs `etcd-lifeboat space` in a backup server's pod.
 
 mod auto_defrag;
 #[cfg(feature = "kubernetes")]

@@ -18,7 +18,6 @@ use tokio::time::error::Elapsed;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 
-/// Why there is no connection to an API server.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
     #[error(
@@ -47,10 +46,7 @@ pub struct Fallback {
     error: ConnectError,
 }
 
-/// Returns a client and a description of its cluster. An explicit `kubeconfig` is used as it is.
-///
-/// # Errors
-/// There is no usable kubeconfig.
+/// Returns a client and a description of its cluster. An explicit `kubeconfig` is used unchanged.
 pub async fn connect(
     kubeconfig: Option<&Path>,
     platform: Platform,

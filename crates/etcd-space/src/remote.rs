@@ -8,12 +8,11 @@ use serde::de::DeserializeOwned;
 use std::time::Duration;
 use text::causes::with_causes;
 
-/// To read a large backup takes some seconds.
+/// Allows time to read a large backup.
 const LOOKS_WITHIN: Duration = Duration::from_secs(300);
-/// A step tells when it begins, and a backup or a defragmentation of a large etcd takes minutes.
+/// Steps report only when they start, and backing up or defragmenting a large etcd takes minutes.
 const SILENT_AT_MOST: Duration = Duration::from_secs(1800);
 
-/// Why a backup server returned no report.
 #[derive(Debug, thiserror::Error)]
 pub enum RemoteError {
     #[error(transparent)]
@@ -53,9 +52,6 @@ pub struct BackupServer<'c> {
 
 impl<'c> BackupServer<'c> {
     /// Returns the first server on which [`Self::inspect`] succeeds, and its report.
-    ///
-    /// # Errors
-    /// It fails on all `nodes`.
     pub async fn first<R: DeserializeOwned>(
         client: &'c Client,
         nodes: Vec<String>,
@@ -85,9 +81,6 @@ impl<'c> BackupServer<'c> {
     }
 
     /// Takes the verified backup that precedes a deletion.
-    ///
-    /// # Errors
-    /// The server is unreachable, or the backup fails.
     pub async fn back_up(&self) -> Result<(), RemoteError> {
         let command = ["space".to_string(), "--only-back-up".into()];
         let said = self.run(&command, SILENT_AT_MOST).await?;
@@ -100,18 +93,12 @@ impl<'c> BackupServer<'c> {
         }
     }
 
-    /// Runs a command that changes nothing, and parses its JSON report.
-    ///
-    /// # Errors
-    /// The server is unreachable or returns no report.
+    /// Runs a read-only command and parses its JSON report.
     pub async fn inspect<R: DeserializeOwned>(&self, command: &[String]) -> Result<R, RemoteError> {
         parse_report(self.run(command, LOOKS_WITHIN).await?)
     }
 
-    /// Runs a command that frees space, and parses its JSON report.
-    ///
-    /// # Errors
-    /// The server is unreachable or returns no report.
+    /// Runs a command that frees space and parses its JSON report.
     pub async fn free<R: DeserializeOwned>(&self, command: &[String]) -> Result<R, RemoteError> {
         let said = self.run(command, SILENT_AT_MOST).await;
         parse_report(said.map_err(RemoteError::OutcomeUnknown)?)

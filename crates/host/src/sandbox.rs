@@ -1,12 +1,13 @@
-//! Restricts the system calls of a command on a node before it does anything else. It never needs these calls, and with them an
-//! attacker could take over the node.
+//! Blocks system calls that node commands never need and that would let an attacker take over the
+//! node. The filter is installed at startup.
 //!
-//! With CAP_DAC_READ_SEARCH, `open_by_handle_at` opens any file of a mounted filesystem. From one writable directory of the node it
-//! would reach the node's root filesystem. The command also never starts other programs.
+//! With `CAP_DAC_READ_SEARCH`, `open_by_handle_at` opens any file on a mounted filesystem, so one
+//! writable host directory would expose the node's root filesystem. These commands also never
+//! execute other programs.
 //!
-//! The list has the calls that are refused. Which calls Rust's library uses differs by version and machine, so a list of allowed calls
-//! would break backups one day. Landlock is used only in pods: there the directory of the backups is a mount, which nothing can replace
-//! under a running server.
+//! The filter is a denylist: the calls that Rust's standard library makes vary by version and
+//! machine, so an allowlist would eventually break backups. Landlock is used only in pods, where
+//! the backup directory is a mount that cannot be replaced under a running server.
 
 use landlock::{
     ABI, AccessFs, CompatLevel, Compatible, PathBeneath, PathFd, Ruleset, RulesetAttr,
@@ -17,7 +18,6 @@ use seccompiler::{BpfProgram, SeccompAction, SeccompFilter, TargetArch};
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// System calls that the command never needs.
 const REFUSED: &[c_long] = &[
     libc::SYS_open_by_handle_at,
     libc::SYS_name_to_handle_at,
@@ -55,11 +55,10 @@ const REFUSED: &[c_long] = &[
     libc::SYS_keyctl,
     libc::SYS_mknodat,
 ];
-/// On x86-64 each call has a second number, for programs with 32-bit pointers (x32).
+/// On x86-64, each system call has a second number for the x32 ABI.
 #[cfg(target_arch = "x86_64")]
 const X32: c_long = 0x4000_0000;
 
-/// The reason why a restriction could not be applied.
 #[derive(Debug, thiserror::Error)]
 pub enum SandboxError {
     #[error(transparent)]
@@ -72,7 +71,7 @@ pub enum SandboxError {
     OpenDir(#[from] landlock::PathFdError),
 }
 
-/// Blocks these calls in this thread and in all threads that it starts. Returns an error if the kernel cannot do that.
+/// Installs the seccomp filter for this thread and all threads that it spawns.
 pub fn enter() -> Result<(), SandboxError> {
     let program = program()?;
     Ok(seccompiler::apply_filter(&program)?)
@@ -90,8 +89,8 @@ fn program() -> Result<BpfProgram, seccompiler::BackendError> {
     SeccompFilter::new(rules, SeccompAction::Allow, refuse, arch)?.try_into()
 }
 
-/// In a pod, allows writes only below the directory of the backups, also for the mounted directories of the node. Does nothing
-/// if the kernel has no Landlock.
+/// Denies writes outside `dir`, including to mounted host directories. Does nothing outside a pod
+/// or if the kernel lacks Landlock.
 pub fn write_only_below(dir: &Path) -> Result<(), SandboxError> {
     if std::env::var_os("KUBERNETES_SERVICE_HOST").is_none() {
         return Ok(());

@@ -8,7 +8,6 @@ use tokio::time::error::Elapsed;
 
 const MAX_ANSWER_BYTES: u64 = 4096;
 
-/// A failure to place or release a hold.
 #[derive(Debug, thiserror::Error)]
 pub enum HoldError {
     #[error(transparent)]

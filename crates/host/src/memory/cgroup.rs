@@ -1,10 +1,10 @@
-//! The memory limit of this process's cgroup, and the processes that share it.
+//! Reads the memory limit of this process's cgroup and lists the processes that share it.
 
 use std::fs::read_to_string;
 use std::path::{Path, PathBuf};
 
 const MOUNT: &str = "/sys/fs/cgroup";
-/// In cgroup v2 and v1 (Linux: `Documentation/admin-guide/cgroup-v2.rst` and
+/// The limit files of cgroup v2 and v1 (Linux: `Documentation/admin-guide/cgroup-v2.rst` and
 /// `cgroup-v1/memory.rst`).
 const LIMIT_FILES: [&str; 2] = ["memory.max", "memory.limit_in_bytes"];
 /// cgroup v1 shows "no limit" as the largest multiple of the page size below 2^63.
@@ -18,7 +18,7 @@ pub(super) struct Cgroup {
 }
 
 impl Cgroup {
-    /// `None` if this process has no memory limit of its own cgroup.
+    /// Returns this process's cgroup, or `None` if it has no memory limit.
     pub(super) fn own() -> Option<Self> {
         #[cfg(debug_assertions)]
         if let Some(dir) = std::env::var_os("LIFEBOAT_TEST_CGROUP_DIR") {
@@ -48,8 +48,7 @@ impl Cgroup {
         text.lines().filter_map(|pid| pid.parse().ok()).collect()
     }
 
-    /// The other processes. Those that have exited, or that are in another PID namespace, are left
-    /// out.
+    /// Returns the other processes, except those that have exited or are in another PID namespace.
     pub(super) fn others(&self) -> Vec<Process> {
         let mut pids = self.pids();
         // cgroup v1 can list a process twice.
@@ -60,8 +59,8 @@ impl Cgroup {
     }
 }
 
-/// Where the memory cgroup can be, by the content of `/proc/self/cgroup`. A container usually has
-/// its own cgroup mounted as the root, while that file can still show the path on the host.
+/// Returns candidate directories for the memory cgroup, given `/proc/self/cgroup`. A container
+/// usually has its cgroup mounted as the root, although that file may show the host's path.
 fn directories(membership: &str) -> Vec<PathBuf> {
     let of_line = |line: &str| {
         let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
@@ -96,7 +95,7 @@ impl Process {
         })
     }
 
-    /// Whether it runs a binary with the same name as this process, and is not a server.
+    /// Returns whether the process has the same binary name as this one and is not a server.
     pub(super) fn is_command(&self) -> bool {
         let name = |pid: u32| std::fs::read(format!("/proc/{pid}/comm")).ok();
         name(self.pid) == name(std::process::id()) && !self.is_server()

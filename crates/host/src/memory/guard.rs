@@ -1,14 +1,14 @@
-//! Keeps commands from getting a server killed whose memory limit they share.
+//! Prevents commands from getting a server OOM-killed when they share its memory limit.
 //!
 //! `kubectl lifeboat` runs commands in the server's container. With cgroup v2, the kubelet sets
-//! `memory.oom.group`, so the kernel kills every process of a container that runs out of memory,
-//! whatever its `oom_score_adj` (kubernetes/kubernetes:
-//! `pkg/kubelet/kuberuntime/kuberuntime_container_linux.go`). Commands therefore have to stay clear
-//! of the limit themselves:
+//! `memory.oom.group`, so the kernel kills every process in a container that runs out of memory,
+//! regardless of `oom_score_adj` (kubernetes/kubernetes:
+//! `pkg/kubelet/kuberuntime/kuberuntime_container_linux.go`). Commands must therefore stay below
+//! the limit themselves:
 //!
-//! 1. Commands that read a database run one at a time, and only a few commands can wait.
-//! 2. The largest command exits with an error when the container gets close to its limit.
-//! 3. `RLIMIT_DATA` refuses an allocation that is too sudden for that.
+//! 1. Commands that read a database run one at a time, and only a few may queue.
+//! 2. The largest command exits with an error when the container nears its limit.
+//! 3. `RLIMIT_DATA` rejects allocations that are too sudden for that check.
 
 use super::cgroup::{Cgroup, Process};
 use rustix::fs::{FlockOperation, flock};
@@ -22,27 +22,25 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use text::escape::size;
 
-/// How the messages begin that show that a command is alive. `kubectl lifeboat` passes them on.
+/// The prefix of keepalive messages, which `kubectl lifeboat` relays.
 pub const PROGRESS_PREFIX: &str = "still ";
 
-/// Running or waiting. One that waits takes about 1 MiB.
+/// Includes queued commands, which use about 1 MiB each.
 const MAX_COMMANDS: usize = 8;
-/// Left for the page cache and the kernel, and for what is allocated between two checks.
+/// Headroom for the page cache, the kernel and allocations between two checks.
 const RESERVE_BYTES: u64 = 16 << 20;
 const CHECK_EVERY: Duration = Duration::from_millis(10);
 const RETRY_EVERY: Duration = Duration::from_millis(100);
 const REPORT_EVERY: Duration = Duration::from_secs(30);
-/// The running command may hang on a disk. After this time, `kubectl lifeboat` asks another node.
+/// The running command may hang on a disk. After this time, `kubectl lifeboat` tries another node.
 const MAX_WAIT: Duration = Duration::from_secs(120);
-/// Commands fit side by side in a larger limit, which is often that of a whole machine.
+/// A larger limit, often that of the entire machine, is enough for concurrent commands.
 const MAX_GUARDED_BYTES: u64 = 512 << 20;
 const WATCHER_STACK_BYTES: usize = 128 << 10;
 
 static HAS_TURN: AtomicBool = AtomicBool::new(false);
-/// The callback that was passed to [`enter`].
 static ON_PROGRESS: OnceLock<fn(Progress)> = OnceLock::new();
 
-/// The reason why a command cannot run next to the server.
 #[derive(Debug, thiserror::Error)]
 pub enum MemoryError {
     #[error("cannot set a memory limit for this command")]
@@ -78,7 +76,7 @@ pub struct OutOfMemory {
     limit_bytes: u64,
 }
 
-/// A periodic sign that the command is alive.
+/// A periodic keepalive message.
 #[derive(Debug, thiserror::Error)]
 pub enum Progress {
     #[error(
@@ -96,16 +94,16 @@ fn report(progress: Progress) {
     }
 }
 
-/// How much memory a command needs.
+/// A command's expected memory usage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Weight {
-    /// A few MiB. It waits for other commands only where it calls [`take_turn`].
+    /// Uses a few MiB, and waits for other commands only if it calls [`take_turn`].
     Light,
-    /// It reads a database or the change log.
+    /// Reads a database or the change log.
     Heavy,
 }
 
-/// Lets the next heavy command run when it is dropped.
+/// A permit to run a memory-intensive command, released on drop.
 pub struct Turn(Option<File>);
 
 impl Drop for Turn {
@@ -122,7 +120,7 @@ fn shared_with_server() -> Option<Cgroup> {
     has_server.then_some(cgroup)
 }
 
-/// Waits until no other command beside the server reads a database or the change log.
+/// Waits until no other command in the container is reading a database or the change log.
 pub fn take_turn() -> Result<Turn, MemoryError> {
     let cgroup = shared_with_server().filter(|_| !HAS_TURN.load(Ordering::Relaxed));
     let Some(cgroup) = cgroup else {
@@ -133,8 +131,8 @@ pub fn take_turn() -> Result<Turn, MemoryError> {
     Ok(Turn(Some(lock)))
 }
 
-/// Waits for this command's turn and limits its memory, if it shares a memory limit with a server.
-/// `on_progress` also serves later calls of [`take_turn`]. `abort` must end the process.
+/// Queues this command and limits its memory if it shares a memory limit with a server. Later calls
+/// to [`take_turn`] also use `on_progress`. `abort` must exit the process.
 pub fn enter(
     weight: Weight,
     on_progress: fn(Progress),
@@ -144,8 +142,7 @@ pub fn enter(
     let Some(cgroup) = shared_with_server() else {
         return Ok(Turn(None));
     };
-    // Where the kernel kills single processes, it should choose this one. The other measures do not
-    // depend on it.
+    // Best effort: if the kernel kills individual processes, it should pick this one.
     let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
     let turn = if weight == Weight::Heavy {
         take_turn()?
@@ -172,8 +169,8 @@ fn refuse_if_crowded(cgroup: &Cgroup) -> Result<(), MemoryError> {
     Ok(())
 }
 
-/// The lock is on the cgroup's own limit file, which exactly these processes share, and which needs
-/// no writable directory.
+/// Locks the cgroup's limit file, which exactly these processes share. This avoids the need for a
+/// writable directory.
 fn wait_for_turn(cgroup: &Cgroup) -> Result<File, MemoryError> {
     let failed = |source| MemoryError::Lock {
         path: cgroup.limit_file.clone(),
@@ -204,11 +201,11 @@ fn wait_for_turn(cgroup: &Cgroup) -> Result<File, MemoryError> {
 }
 
 fn limit_allocations(cgroup: &Cgroup) -> rustix::io::Result<()> {
-    // Other commands come and go, so they are left to `watch`.
+    // Other commands are short-lived, so `watch` accounts for them instead.
     let lasting = cgroup.others().into_iter().filter(|one| !one.is_command());
     let used: u64 = lasting.map(|one| one.anonymous_bytes).sum();
     let free = cgroup.limit_bytes.saturating_sub(used).max(RESERVE_BYTES);
-    // A refused allocation aborts the process. Its core dump would have secrets, and take memory to
+    // A failed allocation aborts the process. A core dump would contain secrets and take memory to
     // write.
     for (resource, bytes) in [(Resource::Core, 0), (Resource::Data, free)] {
         let Rlimit { current, maximum } = getrlimit(resource);
@@ -218,7 +215,7 @@ fn limit_allocations(cgroup: &Cgroup) -> rustix::io::Result<()> {
     Ok(())
 }
 
-/// Whether this command has to exit: memory is short, and no other command has more of it.
+/// Returns whether memory is low and this is the largest command.
 fn must_exit(own: Process, others: &[Process], limit_bytes: u64) -> bool {
     let all = others.iter().chain([&own]);
     let used: u64 = all.map(|one| one.anonymous_bytes).sum();
@@ -227,7 +224,7 @@ fn must_exit(own: Process, others: &[Process], limit_bytes: u64) -> bool {
     used + RESERVE_BYTES > limit_bytes && !others.iter().any(is_larger)
 }
 
-/// Runs until the process ends.
+/// Monitors memory usage and reports progress until the process exits.
 fn watch(cgroup: &Cgroup, abort: fn(OutOfMemory) -> !) {
     let pid = std::process::id();
     let (start, mut next_report) = (Instant::now(), REPORT_EVERY);
@@ -244,8 +241,7 @@ fn watch(cgroup: &Cgroup, abort: fn(OutOfMemory) -> !) {
         let elapsed = start.elapsed();
         if HAS_TURN.load(Ordering::Relaxed) && elapsed >= next_report {
             next_report = elapsed + REPORT_EVERY;
-            // A command that hangs on a disk stays silent, so that `kubectl lifeboat` asks another
-            // node.
+            // Stay silent when hung on a disk, so that `kubectl lifeboat` tries another node.
             let before = std::mem::replace(&mut cpu_ticks, main_thread_cpu_ticks());
             if cpu_ticks != before {
                 report(Progress::Working(elapsed));
@@ -255,8 +251,8 @@ fn watch(cgroup: &Cgroup, abort: fn(OutOfMemory) -> !) {
     }
 }
 
-/// `utime`, field 14 in `proc_pid_stat(5)`. Field 2 is a name in parentheses, which can contain
-/// spaces.
+/// Returns `utime`, field 14 in `proc_pid_stat(5)`. Field 2 is a parenthesized name that can
+/// contain spaces.
 fn main_thread_cpu_ticks() -> Option<u64> {
     let path = format!("/proc/self/task/{}/stat", std::process::id());
     let stat = std::fs::read_to_string(path).ok()?;
