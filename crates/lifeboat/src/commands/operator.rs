@@ -1,4 +1,4 @@
-//! `etcd-lifeboat operator`.
+//! Implements `etcd-lifeboat operator`.
 
 use crate::cli::exit_code;
 use crate::cli::flags::secure_metrics::SecureMetricsArgs;
@@ -77,7 +77,7 @@ pub(crate) struct Args {
     log_format: LogFormat,
 }
 
-/// Not the port of the backup servers, because they may run on the same node.
+/// Differs from the port of the backup server, which may run on the same node.
 const LISTEN: &str = "127.0.0.1:29380";
 
 async fn connect() -> anyhow::Result<kube::Client> {
@@ -92,7 +92,7 @@ async fn connect() -> anyhow::Result<kube::Client> {
     Ok(cluster_client::with_time_limits(client, None))
 }
 
-/// Runs until a signal to stop, or until its lease is lost.
+/// Runs the operator until it receives a shutdown signal or loses its Lease.
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let checked = gate(&args.feature_gates).and_then(|gate| {
         let chosen = Controllers::parse(&args.controllers).map_err(|error| error.to_string())?;
@@ -142,7 +142,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             .context("the operator is shutting down")?;
         anyhow::Ok(stop.wanted())
     });
-    // The process ends for any reason, because its remaining tasks must not write. The next process waits for the lease.
+    // Always exit, so that the remaining tasks cannot write. The next process waits for the Lease.
     match ended {
         Ok(true) => Ok(exit_code::DONE),
         Ok(false) => anyhow::bail!("a controller stopped unexpectedly"),
@@ -153,7 +153,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     }
 }
 
-/// Whether the feature gate is on.
+/// Returns whether `FEATURE_GATE` is enabled.
 fn gate(gates: &str) -> Result<bool, String> {
     let mut on = true;
     for gate in gates

@@ -1,4 +1,4 @@
-//! `etcd-lifeboat prune`.
+//! Implements `etcd-lifeboat prune`.
 
 use crate::cli::exit_code;
 use crate::cli::flags::retention::{DEFAULT_NUMBER, RetentionArgs, Type};
@@ -53,16 +53,16 @@ pub(crate) struct Args {
     output: Format,
 }
 
-/// The result. Scripts depend on its JSON.
+/// The command's output. Scripts depend on its JSON.
 #[derive(Serialize)]
 struct Pruned {
     kept: Vec<String>,
     removed: Vec<String>,
-    /// Reasons of the removals, by name of the backup.
+    /// The reason for each removal, by backup name.
     reasons: BTreeMap<String, String>,
 }
 
-/// `None` after a wrong usage was reported.
+/// Returns `None` after printing a usage error.
 fn policy_of(args: &Args) -> Option<Policy> {
     let Some(kind) = args.kind else {
         return Some(Policy::None);

@@ -1,4 +1,4 @@
-//! `kubectl lifeboat backup`. The CronJob of a `Backup` runs it as `etcd-lifeboat request-backup`.
+//! Implements `kubectl lifeboat backup`, which a `Backup`'s CronJob runs as `request-backup`.
 
 use crate::cli::exit_code;
 use crate::cli::flags::cluster::ClusterArgs;
@@ -84,7 +84,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
                 cluster_client::api_error_message(&error)
             )
         })?;
-        // A person may think that it is in the copies at once. Who cannot read the NodeBackups is not told.
+        // The user may assume that the backup is uploaded immediately. The reminder is skipped
+        // without permission to read NodeBackups.
         let url = match is_for_a_person {
             true => offsite_url(&client).await,
             false => None,

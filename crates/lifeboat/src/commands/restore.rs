@@ -1,4 +1,4 @@
-//! `etcd-lifeboat restore`.
+//! Implements `etcd-lifeboat restore`.
 
 use crate::cli::exit_code;
 use crate::cli::flags::bump::{BumpArgs, parse_bump};
@@ -136,7 +136,7 @@ pub(crate) struct Args {
     source: SourceArgs,
 }
 
-/// The result. Scripts depend on its JSON.
+/// The command's output. Scripts depend on its JSON.
 #[derive(Serialize)]
 struct RestoreResult {
     cluster_id: String,
@@ -144,10 +144,10 @@ struct RestoreResult {
     revision: i64,
     took_ms: u64,
     snapshot: String,
-    /// The copy off the node that was restored.
+    /// The URL of the restored backup, if it was off-site.
     #[serde(skip_serializing_if = "Option::is_none")]
     url: Option<String>,
-    /// The last revision that is restored, if it is later than the snapshot.
+    /// The last restored revision, if it is later than the snapshot's.
     #[serde(skip_serializing_if = "Option::is_none")]
     to_revision: Option<i64>,
     data_dir: String,
@@ -158,14 +158,14 @@ struct RestoreResult {
     proof: Proof,
     #[serde(skip_serializing_if = "Option::is_none")]
     placed: Option<Placing>,
-    /// Who owns the data directory, and what to do if that is the wrong user.
+    /// The owner of the data directory, with advice in case that is the wrong user.
     #[serde(skip_serializing_if = "Option::is_none")]
     owner: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     rewritten_bytes: Option<u64>,
     needed_bytes: u64,
     free_bytes: u64,
-    /// How the API server encrypted what is in the snapshot, if that is known.
+    /// The API server's encryption settings for the snapshot's data, if known.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     encryption: Vec<EncryptedResources>,
 }
@@ -214,14 +214,14 @@ pub(crate) fn run(mut args: Args) -> anyhow::Result<u8> {
     if let Some(warning) = second_cluster(&args.backup_path, &plan) {
         bar.print(&output::one_line(&warning));
     }
-    // --newest has already shown them.
+    // --newest has already printed the caveats.
     let caveats = (!args.newest).then(|| caveats(plan.source(), &bar));
     for caveat in caveats.iter().flatten().flatten() {
         bar.print(&output::one_line(&format!("note: {caveat}")));
     }
     let (proof, restored) = match args.plan {
         true => {
-            // Damage to the backup also breaks the change log's replay, and is the better explanation.
+            // A corrupt backup also breaks change log replay, so report the corruption first.
             let proof = plan.prove_source(&bar).map_err(other)?;
             caveats.transpose()?;
             (proof, None)
@@ -233,7 +233,7 @@ pub(crate) fn run(mut args: Args) -> anyhow::Result<u8> {
         }
     };
     bar.finish();
-    // A plan alone has no id yet: the restore has another one.
+    // A dry run hides its random ID, because the real restore generates a different one.
     let has_id = plan.members.len() > 1 && (args.restore_id.is_some() || !args.plan);
     let restore_id = plan.restore_id.as_ref().filter(|_| has_id);
     let restore_id = restore_id.map(|id| id.as_str().to_string());
@@ -271,9 +271,9 @@ pub(crate) fn run(mut args: Args) -> anyhow::Result<u8> {
     Ok(exit_code::DONE)
 }
 
-/// A warning if this machine is configured as a member of a cluster that still has a quorum.
+/// Returns a warning if this machine is a member of a cluster that still has quorum.
 fn second_cluster(backup_path: &Path, plan: &Plan) -> Option<String> {
-    // A name lookup that hangs must not delay the restore.
+    // Dropping the runtime would wait for a hung DNS lookup and delay the restore.
     let runtime = ManuallyDrop::new(runtime().ok()?);
     let node = runtime.block_on(Node::read(backup_path, (None, None), None));
     let members = plan.facts.membership.as_ref();
@@ -289,7 +289,7 @@ fn second_cluster(backup_path: &Path, plan: &Plan) -> Option<String> {
     })
 }
 
-/// Who restores at night should not have to look for another backup.
+/// Adds the name of the previous backup to an error about a corrupt one.
 fn name_one_before(error: RestoreError, root: &Path, backup: &Path) -> anyhow::Error {
     let is_damage = matches!(
         error,
@@ -301,7 +301,7 @@ fn name_one_before(error: RestoreError, root: &Path, backup: &Path) -> anyhow::E
     }
 }
 
-/// Writes into the logbook of this node, if there is one, that a data directory was made.
+/// Records the restore in this node's logbook, if there is one.
 fn log(backup_path: &Path, plan: &Plan) {
     let event = Event::Restore(Restore {
         operation: "restore".into(),
@@ -404,7 +404,7 @@ fn to_snapshot(
     let bar = Bar::new();
     let mut source = restore::Source::open(&chosen.path)?;
     source.point = point;
-    // An error comes again when the snapshot is written.
+    // An error is ignored here because it recurs when the snapshot is written.
     let caveats = (!args.newest).then(|| caveats(&source, &bar));
     for caveat in caveats.iter().flatten().flatten() {
         bar.print(&output::one_line(&format!("note: {caveat}")));
@@ -422,7 +422,7 @@ fn to_snapshot(
     for warning in target.iter().flat_map(|target| &target.warnings) {
         output::note(&format!("warning: {warning}"));
     }
-    // The new snapshot has a SHA-256, and nothing shows any more what it was made of.
+    // The new snapshot gets a valid SHA-256, which hides how little its source was verified.
     if matches!(made.proof, Proof::Content | Proof::NotCompared) {
         let (source, proof) = (source.path.display(), made.proof.description());
         output::note(&format!("warning: {source}: {proof}"));
@@ -446,9 +446,9 @@ impl Args {
         self.data_dir.clone().unwrap_or_else(default)
     }
 
-    /// What to restore, and the point in time that it is rolled forward to.
+    /// Returns the snapshot to restore and the point in time to roll it forward to.
     fn find(&mut self, moment: Option<Wanted>) -> anyhow::Result<(Source, Option<RestorePoint>)> {
-        // An off-site backup is downloaded to the disk that it is restored on.
+        // Download an off-site backup to the disk that it will be restored on.
         let data_dir = self.data_dir();
         let place = self.to_snapshot.as_ref().unwrap_or(&data_dir);
         let beside = place.parent().filter(|dir| dir.is_dir());
@@ -504,7 +504,8 @@ impl Args {
         })?;
         let source = self.source.find(&newest.path, root, beside)?;
         self.skip_hash_check = newest.is_database;
-        // The table has said what is wrong with it, and it cannot show which revisions were reached.
+        // An unreadable data directory cannot inform the revision bump. The table above has already
+        // reported the problem.
         if replaced.is_some_and(|(data_dir, wal_dir)| OldMember::read(data_dir, wal_dir).is_err()) {
             (self.replaces, self.replaced_wal_dir) = (None, None);
         }
@@ -520,7 +521,7 @@ impl Args {
         }
     }
 
-    /// What is to be done, and the member's own URLs.
+    /// Returns the restore settings and the member's advertised peer URLs.
     fn settings(
         &self,
         chosen: &Chosen,

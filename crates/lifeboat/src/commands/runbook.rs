@@ -1,4 +1,4 @@
-//! `etcd-lifeboat runbook`, also as `kubectl lifeboat runbook`.
+//! Implements `etcd-lifeboat runbook` and `kubectl lifeboat runbook`.
 
 use crate::cli::exit_code;
 use crate::cli::flags::cluster::ClusterArgs;
@@ -108,7 +108,7 @@ mod tests {
         }
     }
 
-    /// What the program gets of a line, without the rest of the shell's.
+    /// Extracts the argv of an `etcd-lifeboat` command from a shell line.
     fn own_words(line: &str) -> Option<Vec<&str>> {
         let (before, own) = line.split_once("etcd-lifeboat ")?;
         if !before.chars().all(|c| c == ' ') && !before.ends_with('(') {

@@ -1,4 +1,4 @@
-//! `etcd-lifeboat send-backup`: the command that `export` runs on a node.
+//! Implements `etcd-lifeboat send-backup`, which `export` runs on a node.
 
 use crate::cli::exit_code;
 use crate::cli::output;

@@ -1,4 +1,4 @@
-//! `etcd-lifeboat sidecar`.
+//! Implements `etcd-lifeboat sidecar`.
 
 use crate::cli::exit_code;
 use crate::cli::output;

@@ -1,4 +1,4 @@
-//! `etcd-lifeboat sidecar-credential`.
+//! Implements `etcd-lifeboat sidecar-credential`.
 
 use crate::cli::exit_code;
 use crate::cli::flags::cluster::ClusterArgs;
@@ -40,7 +40,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         let namespace = default_namespace(false);
         anyhow::Ok(Credential::create(&config, &client, namespace, &args.node_name).await?)
     })?;
-    // The backup server connects directly, also if this command has used a proxy.
+    // The backup server connects directly, even if this command used a proxy.
     if let Err(problem) = runtime.block_on(credential.check_connection()) {
         output::note(&format!(
             "warning: cannot connect to the API server directly: {problem}. The backup \

@@ -1,4 +1,4 @@
-//! `etcd-lifeboat status`, also as `kubectl lifeboat status` and `kubectl lifeboat list`.
+//! Implements `etcd-lifeboat status`, `kubectl lifeboat status` and `kubectl lifeboat list`.
 
 use crate::cli::color::Painter;
 use crate::cli::exit_code;
@@ -17,7 +17,7 @@ use kube::Client;
 use serde::Serialize;
 use std::time::Duration;
 
-/// A user must not wait for minutes.
+/// Keeps an unresponsive API server from blocking the command for minutes.
 const ANSWER_WITHIN: Duration = Duration::from_secs(20);
 
 /// Show the backup status of every node and report any problems
@@ -37,7 +37,7 @@ pub(crate) struct Args {
     cluster: ClusterArgs,
 }
 
-/// Scripts depend on its JSON.
+/// The command's output. Scripts depend on its JSON.
 #[derive(Serialize)]
 struct Status<'s> {
     #[serde(flatten)]
@@ -83,7 +83,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     })
 }
 
-/// `kubectl lifeboat list`: shows the backups of all nodes.
+/// Runs `kubectl lifeboat list`, which shows the backups of all nodes.
 pub(crate) fn list(args: Args) -> anyhow::Result<u8> {
     let overview = runtime()?.block_on(async {
         let client = args.cluster.client().await?;
@@ -134,7 +134,7 @@ async fn read_overview(client: &Client, now: Timestamp) -> anyhow::Result<Overvi
     })
 }
 
-/// Whether the page on the wall is still right.
+/// Reports whether the last generated runbook is still up to date.
 fn of_runbook(runbook: Option<&RunbookStatus>, now: Timestamp) -> String {
     let Some(runbook) = runbook else {
         return String::new();
@@ -153,7 +153,7 @@ fn of_runbook(runbook: Option<&RunbookStatus>, now: Timestamp) -> String {
 
 fn table(overview: &Overview, now: Timestamp) -> String {
     let none = || "-".to_string();
-    // Only some clusters copy their backups elsewhere.
+    // Off-site backups are optional.
     let has_copies = overview.nodes.iter().any(|node| node.offsite.is_some());
     let mut header = vec!["NODE", "STATE", "VERIFIED", "REVISION", "SIZE", "KEPT"];
     header.extend(has_copies.then_some("UPLOADED"));
@@ -181,7 +181,6 @@ fn table(overview: &Overview, now: Timestamp) -> String {
     output::table(header, rows)
 }
 
-/// The former clusters of which nodes keep backups, as lines.
 fn former(overview: &Overview) -> String {
     let lines = overview.nodes.iter().flat_map(|node| {
         let former = node.former_clusters.iter();
@@ -195,7 +194,6 @@ fn former(overview: &Overview) -> String {
     lines.map(|line| output::one_line(&line) + "\n").collect()
 }
 
-/// When a node has last copied a backup off the cluster.
 fn copied(offsite: &OffsiteStatus, now: Timestamp) -> String {
     let last = offsite.last_copied.as_ref();
     let when = last.map_or("never".into(), |last| age(&last.copied_at, now));
@@ -206,7 +204,6 @@ fn size(bytes: i64) -> String {
     output::bytes(u64::try_from(bytes).unwrap_or_default())
 }
 
-/// How long ago, in the largest unit that fits.
 fn age(time: &str, now: Timestamp) -> String {
     match time.parse::<Timestamp>() {
         Ok(time) => format!("{} ago", short(now.duration_since(time).as_secs())),

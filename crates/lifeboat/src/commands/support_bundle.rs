@@ -1,4 +1,4 @@
-//! `kubectl lifeboat support-bundle`.
+//! Implements `kubectl lifeboat support-bundle`.
 
 use crate::cli::exit_code;
 use crate::cli::flags::cluster::ClusterArgs;

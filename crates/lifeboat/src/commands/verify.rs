@@ -1,4 +1,4 @@
-//! `etcd-lifeboat verify`.
+//! Implements `etcd-lifeboat verify`.
 
 use crate::cli::exit_code;
 use crate::cli::flags::connection::ConnectionArgs;
@@ -101,7 +101,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
 }
 
 impl Args {
-    /// The backup or copy of this name. `None` if it is the path of a file or directory.
+    /// Resolves a backup name or off-site URL. Returns `None` for a filesystem path.
     fn snapshot(&self) -> anyhow::Result<Option<Source>> {
         let is_name = |name: &&str| !name.contains('/') || name.contains("://");
         let name = self.path.to_str().filter(is_name);
@@ -127,7 +127,7 @@ impl Args {
                     "--against requires --level member: omit --level or set it to member".into(),
                 );
             }
-            // Without --against, the endpoint is that of etcdctl.
+            // Without --against, use etcdctl's endpoint.
             None if level == LevelArg::Member => {
                 Some(std::env::var("ETCDCTL_ENDPOINTS").map_err(|_| {
                     "--level member requires a member's endpoint: pass --against ENDPOINT \
@@ -145,7 +145,7 @@ impl Args {
                 LevelArg::Structure => Level::Structure,
                 LevelArg::Content | LevelArg::Member => Level::Content,
             },
-            // If you name a level beyond the trailer, you know what the file is.
+            // An explicit level above `trailer` signals that the file may have no checksum.
             trailer_optional: self.level.is_some_and(|level| level != LevelArg::Trailer),
         };
         Ok((options, against))

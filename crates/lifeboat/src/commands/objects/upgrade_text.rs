@@ -1,4 +1,4 @@
-//! What breaks an upgrade, as a text that a person works off or puts into a ticket.
+//! Renders the result of `upgrade-check` as a checklist that can be pasted into a ticket.
 
 use crate::cli::output::one_line;
 use std::fmt::Write;

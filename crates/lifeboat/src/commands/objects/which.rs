@@ -1,4 +1,4 @@
-//! Which objects, and of which moment: the flags that all of these commands have. They are those of `kubectl get`.
+//! Defines the flags that select objects (as in `kubectl get`), a point in time and a source.
 
 use super::print::warnings;
 use crate::cli::output;
@@ -13,7 +13,6 @@ use repository::directory::{DEFAULT_ROOT, Repository};
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-/// The namespace if none is given.
 pub(super) const DEFAULT_NAMESPACE: &str = "default";
 
 #[derive(Debug, Clone, clap::Args)]
@@ -43,7 +42,7 @@ impl WhichArgs {
         }
     }
 
-    /// Whether a person names one object, which is then shown alone.
+    /// Returns whether exactly one object is selected by name.
     pub(crate) fn is_one(&self) -> bool {
         let named = named(&self.what).unwrap_or_default();
         named.len() == 1 && named.iter().all(|one| one.name.is_some())

@@ -54,7 +54,7 @@ impl FilterArgs {
     }
 }
 
-/// A time for people, in UTC.
+/// Formats a time in UTC, to the minute.
 pub(super) fn shown(time: Timestamp) -> String {
     time.strftime("%Y-%m-%d %H:%M").to_string()
 }

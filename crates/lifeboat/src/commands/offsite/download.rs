@@ -1,4 +1,4 @@
-//! `etcd-lifeboat offsite fetch`.
+//! Implements `etcd-lifeboat offsite fetch`.
 
 use super::destination::{DestinationArgs, FilterArgs};
 use crate::cli::exit_code;
@@ -49,7 +49,7 @@ pub(super) struct Args {
     to: PathBuf,
 }
 
-/// Among the backups of a node, the next ones would take the place of an old one soon.
+/// Holds a backup downloaded into a node's backup directory, where retention would soon remove it.
 fn hold(to: &Path, place: &Path) {
     let name = place.file_name().and_then(|name| name.to_str());
     let held = name.zip(Repository::open(to).ok()).and_then(|(name, all)| {
@@ -68,7 +68,7 @@ fn hold(to: &Path, place: &Path) {
 }
 
 pub(super) fn run(args: Args) -> anyhow::Result<u8> {
-    // That of a new machine has no backups yet.
+    // A new machine has no backup directory yet.
     if !args.to.exists() {
         let created = durable_file::create_dir_all(&args.to);
         created.with_context(|| format!("cannot create {}", args.to.display()))?;

@@ -1,4 +1,4 @@
-//! `etcd-lifeboat offsite keygen`.
+//! Implements `etcd-lifeboat offsite keygen`.
 
 use crate::cli::exit_code;
 use crate::cli::output;
@@ -23,7 +23,7 @@ pub(super) struct Args {
 }
 
 pub(super) fn run(args: Args) -> anyhow::Result<u8> {
-    // The shell has already emptied the file for the public key.
+    // On a rerun, shell redirection has already truncated the public key file, so print it again.
     if args.file.exists() {
         let keys = public_keys(&args.file)?;
         anyhow::ensure!(

@@ -1,4 +1,4 @@
-//! `etcd-lifeboat offsite lifecycle`.
+//! Implements `etcd-lifeboat offsite lifecycle`.
 
 use crate::cli::exit_code;
 use crate::cli::output;

@@ -1,4 +1,4 @@
-//! `etcd-lifeboat offsite list`.
+//! Implements `etcd-lifeboat offsite list`.
 
 use super::destination::{DestinationArgs, FilterArgs, shown};
 use crate::cli::color::Painter;
@@ -80,7 +80,7 @@ fn describe(cluster: &PreviousCluster) -> String {
     }
 }
 
-/// When all of it was read: the least that is known of its copies.
+/// Formats the LAST READ column from the oldest read time among the intact uploads.
 fn last_read(backup: &ClusterBackup, now: Timestamp) -> String {
     let whole = || backup.copies.iter().filter(|copy| copy.whole == Some(true));
     let oldest = whole().map(|copy| copy.read_at).min();
@@ -94,7 +94,7 @@ fn last_read(backup: &ClusterBackup, now: Timestamp) -> String {
     }
 }
 
-/// What cannot come back, and of which former cluster it is, and on which nodes, if not on all of them.
+/// Formats the NOTE column. A note that applies to only some nodes names them.
 fn note(backup: &ClusterBackup) -> String {
     let lost = backup.copies.iter().filter_map(|copy| {
         let problem = copy.problem.as_ref()?;
@@ -135,7 +135,7 @@ fn table(listed: &[ClusterBackup]) -> String {
         "NOTE",
     ];
     let now = Timestamp::now();
-    // Most places have copies of one cluster, which still runs.
+    // The NOTE column is usually empty, and is then omitted.
     let has_notes = listed.iter().any(|line| !note(line).is_empty());
     let columns = header.len() - usize::from(!has_notes);
     let rows = listed.iter().map(|line| {

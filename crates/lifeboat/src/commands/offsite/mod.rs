@@ -1,4 +1,6 @@
-//! `etcd-lifeboat offsite`: copies of backups outside of the node.
+//! Implements `etcd-lifeboat offsite`, with one module per subcommand.
+//!
+//! `upload` is `copy`, `download` is `fetch`, and `destination` defines the shared arguments.
 
 mod destination;
 mod download;

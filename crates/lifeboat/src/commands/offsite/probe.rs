@@ -1,4 +1,4 @@
-//! `etcd-lifeboat offsite probe`.
+//! Implements `etcd-lifeboat offsite probe`.
 
 use super::destination::DestinationArgs;
 use crate::cli::exit_code;

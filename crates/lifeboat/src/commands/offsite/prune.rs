@@ -1,4 +1,4 @@
-//! `etcd-lifeboat offsite prune`.
+//! Implements `etcd-lifeboat offsite prune`.
 
 use super::destination::{DestinationArgs, FilterArgs};
 use crate::cli::exit_code;
@@ -33,7 +33,6 @@ pub(super) struct Args {
     dry_run: bool,
 }
 
-/// The IDs of the clusters that copies are of, as people name them.
 fn clusters_of(copies: &[Copy]) -> Vec<String> {
     let ids = copies.iter().map(|copy| copy.key.holder.cluster);
     let ids: BTreeSet<_> = ids.collect();

@@ -1,4 +1,4 @@
-//! `etcd-lifeboat offsite copy`.
+//! Implements `etcd-lifeboat offsite copy`.
 
 use super::destination::{DestinationArgs, shown};
 use crate::cli::exit_code;
@@ -16,7 +16,7 @@ use serde::Serialize;
 use std::path::PathBuf;
 use text::escape::counted;
 
-/// The next backup is due long before.
+/// A backup older than this suggests that backups have stopped.
 const OLD: SignedDuration = SignedDuration::from_hours(48);
 
 /// Upload this node's most recent verified backup
@@ -64,7 +64,7 @@ pub(super) struct Args {
     output: Format,
 }
 
-/// The result. Scripts depend on its JSON.
+/// The command's output. Scripts depend on its JSON.
 #[derive(Serialize)]
 struct Copied {
     name: String,
@@ -73,7 +73,7 @@ struct Copied {
     expires: Timestamp,
     sent_bytes: u64,
     sent_objects: u64,
-    /// Whether there was nothing new to copy.
+    /// Whether the backup had already been uploaded.
     existed: bool,
     signer: String,
 }
@@ -160,7 +160,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
     Ok(exit_code::DONE)
 }
 
-/// Who copies by a timer must notice that the backups have ended.
+/// Returns a warning if the backup is stale, so that scheduled uploads do not hide an outage.
 fn too_old(backup: &str) -> Option<String> {
     let age = Timestamp::now().duration_since(time_of_name(backup)?);
     (age > OLD).then(|| {
@@ -172,7 +172,7 @@ fn too_old(backup: &str) -> Option<String> {
     })
 }
 
-/// The copy of the newest backup exists, whatever happens here.
+/// Uploads the last backups of previous clusters. Failures only warn: the main upload succeeded.
 fn copy_former(node: &NodeCopies<'_>, store: &dyn Store) {
     let bar = Bar::new();
     let former = node.copy_former(store, &bar);

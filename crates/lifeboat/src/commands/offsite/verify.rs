@@ -1,4 +1,4 @@
-//! `etcd-lifeboat offsite verify`.
+//! Implements `etcd-lifeboat offsite verify`.
 
 use super::destination::{DestinationArgs, FilterArgs};
 use crate::cli::exit_code;

@@ -1,4 +1,4 @@
-//! `etcd-lifeboat diff --raw`.
+//! Implements `etcd-lifeboat diff --raw`.
 
 use super::text::{JsonArray, base64, shown};
 use crate::cli::exit_code;

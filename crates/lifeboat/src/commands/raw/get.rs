@@ -1,4 +1,4 @@
-//! `etcd-lifeboat get --raw`.
+//! Implements `etcd-lifeboat get --raw`.
 
 use super::select::{described, open, when_of};
 use super::text::{JsonArray, base64, shown};

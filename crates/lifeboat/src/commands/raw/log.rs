@@ -1,4 +1,4 @@
-//! `etcd-lifeboat log --raw`.
+//! Implements `etcd-lifeboat history --raw`.
 
 use super::text::{JsonArray, base64, shown};
 use crate::cli::{exit_code, output};
@@ -10,7 +10,6 @@ use serde_json::{Value, json};
 use std::path::Path;
 use text::time::local;
 
-/// How changes are shown.
 pub(crate) struct Shown {
     pub(crate) since: Timestamp,
     pub(crate) limit: u16,
@@ -18,7 +17,7 @@ pub(crate) struct Shown {
     pub(crate) format: LogFormat,
 }
 
-/// Prints the newest changes first.
+/// Prints the changes, most recent first.
 pub(crate) fn run(keys: &KeyRange, root: &Path, how: &Shown) -> anyhow::Result<u8> {
     let mut log = KeyLog::open(root, keys, how.since, how.has_values, &warnings())?;
     let is_json = !matches!(how.format, LogFormat::Table);

@@ -1,4 +1,6 @@
-//! Plain keys, for an etcd without Kubernetes: `--raw` of `get`, `log` and `diff`, and `restore-keys`.
+//! Implements the commands that work on raw keys, for etcd without Kubernetes.
+//!
+//! These are `restore-keys` and the `--raw` mode of `get`, `history` and `diff`.
 
 pub(crate) mod diff;
 pub(crate) mod get;

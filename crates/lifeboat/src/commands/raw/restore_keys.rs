@@ -1,4 +1,4 @@
-//! `etcd-lifeboat restore-keys`.
+//! Implements `etcd-lifeboat restore-keys`.
 
 use super::select::{described, key_range, open, when_of};
 use super::text::shown;
@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-/// The plan names this many keys for each action, and counts the rest.
+/// The plan lists this many keys per action and only counts the rest.
 const MAX_NAMED: u64 = 20;
 
 /// Restore keys in a running etcd cluster to an earlier point in time
@@ -77,11 +77,11 @@ enum Action {
 }
 
 impl Action {
-    /// `live` is the current value and its lease.
+    /// Chooses the action for a key. `live` is its current value and lease.
     fn of(past: &Found<'_>, live: Option<(&[u8], i64)>, overwrites: bool) -> Self {
         match live {
             Some((value, _)) if value == past.value => Action::Unchanged,
-            // Written without its lease, a lock or a registration would never expire.
+            // A lock or registration written without its lease would never expire.
             _ if past.lease != 0 || live.is_some_and(|(_, lease)| lease != 0) => Action::SkipLeased,
             None => Action::Create,
             Some(_) if overwrites => Action::Overwrite,
@@ -158,7 +158,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         &question,
     )?;
 
-    // A login can expire while the question is open.
+    // Reconnect, because the auth token may have expired during the prompt.
     let (etcd, mut writes, mut done) = (connect()?, writes.finish()?, 0u64);
     while let Some((key, write)) = writes.next()? {
         let (seen, value) = write

@@ -1,11 +1,11 @@
-//! Keys and values can have any bytes.
+//! Formats keys and values, which may contain arbitrary bytes.
 
 use crate::cli::output;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 
-/// One line that is safe for a terminal.
+/// Escapes bytes as a single line that is safe to print to a terminal.
 pub(super) fn shown(bytes: &[u8]) -> String {
     match std::str::from_utf8(bytes) {
         Ok(text) => output::one_line(text),
@@ -13,12 +13,12 @@ pub(super) fn shown(bytes: &[u8]) -> String {
     }
 }
 
-/// As in the JSON of `etcdctl`.
+/// Encodes bytes as in the JSON output of `etcdctl`.
 pub(super) fn base64(bytes: &[u8]) -> String {
     STANDARD.encode(bytes)
 }
 
-/// Prints a JSON array item by item, because it can be larger than the memory.
+/// Prints a JSON array item by item, because it may not fit in memory.
 #[derive(Default)]
 pub(super) struct JsonArray {
     has_items: bool,

@@ -1,4 +1,4 @@
-//! The flags of `kubectl lifeboat restore`.
+//! Defines the flags of `kubectl lifeboat restore`.
 
 use crate::commands::objects::in_cluster::NodesArgs;
 use crate::commands::objects::which::WhichArgs;

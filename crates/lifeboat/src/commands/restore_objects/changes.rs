@@ -1,13 +1,13 @@
-//! Shows what becomes of each field of objects that exist, with both values.
+//! Renders a field-by-field diff for the existing objects that a restore modifies.
 
 use crate::cli::output::one_line;
 use object_restore::cluster::Changes;
 use serde_json::Value;
 
-/// More lines of a value, or longer ones, are cut.
+/// Values with more lines, or longer ones, are truncated.
 const MAX_LINES: usize = 12;
 const MAX_CHARS: usize = 160;
-/// One that stays is only for recognition.
+/// An unchanged value only needs to be recognizable.
 const MAX_KEPT_CHARS: usize = 40;
 
 fn plain(value: &Value) -> String {
@@ -22,7 +22,7 @@ fn cut(line: &str, chars: usize) -> String {
     }
 }
 
-/// The lines in which two values differ, each with its sign.
+/// Renders the lines that differ between two values, prefixed with `-` or `+`.
 fn both(from: Option<&Value>, to: Option<&Value>) -> String {
     let lines = |value: Option<&Value>| -> Vec<String> {
         let text = value.map(plain);

@@ -1,4 +1,7 @@
-//! `kubectl lifeboat restore`: restores objects, or undoes a restore, with the user's permissions.
+//! Implements `kubectl lifeboat restore` and its `--undo`, using the user's own permissions.
+//!
+//! `wanted` turns the arguments into queries, `node_history` and `past` fetch the objects from the
+//! backup servers, and `render` and `changes` print the plan.
 
 mod args;
 mod changes;
@@ -42,13 +45,13 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     })
 }
 
-/// The objects that a person means, as the nodes know them.
+/// Reads the requested objects from the backup servers.
 async fn read(args: &Args, history: &NodeHistory<'_>, namespace: &str) -> anyhow::Result<Past> {
     let when = WhenArgs {
         at: args.at_revision.is_none().then(|| args.at.clone()),
         at_revision: args.at_revision,
     };
-    // Each object was deleted at a time of its own.
+    // Each object has its own deletion time.
     let questions = match when.at.as_deref() == Some(BEFORE_DELETION) {
         true => one_by_one(&args.which),
         false => vec![args.which.clone()],
@@ -59,7 +62,7 @@ async fn read(args: &Args, history: &NodeHistory<'_>, namespace: &str) -> anyhow
         match args.nodes.ask(&history.client, &command).await {
             Ok(lines) => {
                 let mut answer = Past::of(lines);
-                // At the moment of this answer: later, they can be gone.
+                // Read the claims as of this response, because they may have been deleted later.
                 if is_named(which) {
                     cluster::add_claims(history, &mut answer.objects, answer.revision, answer.at)
                         .await?;
@@ -71,7 +74,7 @@ async fn read(args: &Args, history: &NodeHistory<'_>, namespace: &str) -> anyhow
         }
     }
     let mut past = Past::joined(answers);
-    // API servers store some things that are no objects for anybody else.
+    // The API server also stores internal entries that are not named objects.
     past.objects
         .retain(|object| !Id::of(object).name.is_empty());
     past.problems.extend(unanswered);
@@ -88,11 +91,11 @@ async fn restore(
     let here = widened(&args.which)?.namespace;
     let here = here.unwrap_or_else(|| namespace.into());
     if !is_named(&args.which) {
-        // The nodes can need minutes for an answer, and the disks of a deleted namespace are gone by then.
+        // The query can take minutes, and a deleted namespace's volumes would be gone by then.
         cluster::retain_volumes_in(api, &here, args.yes, &print_event).await?;
     }
     let mut past = match read(args, history, namespace).await {
-        // Nothing is known of a namespace whose name is mistyped.
+        // A mistyped namespace has no history.
         Err(problem) if !cluster::has_namespace(api, &here).await => anyhow::bail!(
             "{}\nNamespace {here} does not currently exist. Check the spelling.",
             output::with_causes(&problem)
@@ -196,7 +199,7 @@ async fn restore(
                 ));
             }
         }
-        // Servers of an older version do not know this question.
+        // Older backup servers do not support this query.
         Err(problem) => output::note(&format!(
             "cannot verify that this restore can be undone: {}",
             with_causes(&problem)

@@ -1,4 +1,4 @@
-//! What the nodes answer, as objects.
+//! Collects the objects from a backup server's response.
 
 use jiff::Timestamp;
 use object_restore::plan::Id;
@@ -6,20 +6,20 @@ use queries::line::{Line, display_name, earlier_state, incomplete, unknown_state
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-/// The objects of a moment.
+/// Objects as of a point in time.
 pub(super) struct Past {
     pub(super) objects: Vec<Value>,
     pub(super) at: Option<Timestamp>,
-    /// The same moment, if it is of the running life.
+    /// The revision at that time, if it belongs to the current incarnation.
     pub(super) revision: Option<i64>,
     /// Set if the objects may be older than requested.
     pub(super) warning: Option<String>,
-    /// What could not be read.
+    /// Messages about anything that could not be read.
     pub(super) problems: Vec<String>,
 }
 
 impl Past {
-    /// The first answer that has an object counts.
+    /// Merges responses. If an object appears in several, the first wins.
     pub(super) fn joined(answers: Vec<Past>) -> Self {
         let mut joined = Past {
             objects: Vec::new(),

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use text::shell::ShellCommand;
 use text::time::local;
 
-/// The plan for people: what happens, and why the rest stays out.
+/// Renders the planned actions and the reasons for skipping the other objects.
 pub(super) fn restore_plan(plan: &Plan, at: Option<Timestamp>) -> String {
     let mut text = String::new();
     if let Some(at) = at {
@@ -24,7 +24,7 @@ pub(super) fn restore_plan(plan: &Plan, at: Option<Timestamp>) -> String {
             Action::Create => "create",
             Action::Overwrite => "overwrite",
             Action::Patch(_) => "patch",
-            // Its notes say what a person can do.
+            // The notes describe manual steps, so the object gets its own row.
             Action::LeaveOut(_) if !item.notes.is_empty() => "skip",
             Action::LeaveOut(reason) => {
                 let kind = item.id.kind.as_str();
@@ -35,7 +35,8 @@ pub(super) fn restore_plan(plan: &Plan, at: Option<Timestamp>) -> String {
                 continue;
             }
         };
-        // Without a time, the next run would take the last deletion, which can be that of an empty successor.
+        // Without --at, a rerun would use the most recent deletion, which may be that of an empty
+        // replacement object.
         let again = "run this command again";
         let notes = item.notes.join("; ");
         let notes = match at {
@@ -85,7 +86,7 @@ pub(super) fn print_outcome(outcome: &Outcome) {
     }
 }
 
-/// The plan for tired people.
+/// Summarizes the plan in one line.
 pub(super) fn summary(plan: &Plan) -> String {
     let count = |is: &dyn Fn(&Item) -> bool| plan.items.iter().filter(|item| is(item)).count();
     let parts = [

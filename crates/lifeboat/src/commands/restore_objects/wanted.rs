@@ -1,4 +1,4 @@
-//! What a person asks to put back, as a question to the nodes.
+//! Converts the user's selection of objects into queries for the backup servers.
 
 use crate::commands::objects::which::WhichArgs;
 use kubernetes_objects::selection::{ALL, Named, VOLUMES, named};
@@ -6,7 +6,7 @@ use serde_json::Value;
 
 const NAMESPACES: [&str; 3] = ["namespace", "namespaces", "ns"];
 
-/// The objects that are asked for, with what they need to come back. A namespace means all that was in it, and claims need their volumes.
+/// Expands a selection: a namespace includes its contents, and claims need their volumes.
 pub(super) fn widened(which: &WhichArgs) -> anyhow::Result<WhichArgs> {
     let all = named(&which.what).map_err(anyhow::Error::msg)?;
     let is_namespace = |one: &&Named| NAMESPACES.contains(&one.kind.to_lowercase().as_str());
@@ -45,21 +45,19 @@ pub(super) fn widened(which: &WhichArgs) -> anyhow::Result<WhichArgs> {
     })
 }
 
-/// The namespace that a person asks for.
 pub(super) fn namespace_of(which: &WhichArgs) -> Option<String> {
     let mut all = named(&which.what).ok()?.into_iter();
     let namespace = all.find(|one| NAMESPACES.contains(&one.kind.to_lowercase().as_str()));
     namespace?.name
 }
 
-/// Whether a person asks for some kinds or names, and not for everything in a namespace.
+/// Returns whether the selection names kinds or objects rather than a whole namespace.
 pub(super) fn is_named(which: &WhichArgs) -> bool {
     let all = named(&which.what).unwrap_or_default();
     let is_wide = |one: &Named| one.kind == ALL || NAMESPACES.contains(&one.kind.as_str());
     !all.iter().any(is_wide)
 }
 
-/// The volumes that a person names.
 pub(super) fn named_volumes(which: &WhichArgs) -> Vec<String> {
     const KINDS: [&str; 3] = ["pv", "persistentvolume", "persistentvolumes"];
     let all = named(&which.what).unwrap_or_default().into_iter();
@@ -67,7 +65,7 @@ pub(super) fn named_volumes(which: &WhichArgs) -> Vec<String> {
     volumes.filter_map(|one| one.name).collect()
 }
 
-/// A question for each name.
+/// Splits a selection of several named objects into one query per object.
 pub(super) fn one_by_one(which: &WhichArgs) -> Vec<WhichArgs> {
     let all = named(&which.what).unwrap_or_default();
     if all.len() < 2 || all.iter().any(|one| one.name.is_none()) {
@@ -80,7 +78,7 @@ pub(super) fn one_by_one(which: &WhichArgs) -> Vec<WhichArgs> {
     questions.collect()
 }
 
-/// The names that were asked for and are not among the objects of that moment.
+/// Returns the requested names that are not in `past`.
 pub(super) fn missing(which: &WhichArgs, past: &[Value]) -> Vec<String> {
     let all = named(&which.what).unwrap_or_default().into_iter();
     let missing = all.filter_map(|one| {

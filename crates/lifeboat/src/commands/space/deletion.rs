@@ -19,7 +19,8 @@ fn print_event(event: Event) {
     print(&event.to_string());
 }
 
-/// Counts what can be deleted, lets the person type the number, and deletes it after `back_up` has succeeded. Returns what was there.
+/// Counts the objects, asks the user to type the count, and deletes them once `back_up` succeeds.
+/// Returns the kinds that had objects.
 pub(super) async fn delete(
     client: &Client,
     wanted: &[Deletion],
@@ -51,7 +52,7 @@ pub(super) async fn delete(
     back_up
         .await
         .context("cannot take a backup before deleting objects; no changes were made")?;
-    // What was deleted can be enough. If not, the next step says so.
+    // A partial deletion may free enough space. If not, the next step reports it.
     for error in delete_objects::delete(client, &floods, &print_event).await {
         output::error(&error.to_string());
     }
@@ -84,7 +85,6 @@ fn table(floods: &[Flood], known: &[Deletable]) -> String {
     output::table(["TO DELETE", "SIZE", "SKIPPED (FINALIZERS)", "KIND"], rows)
 }
 
-/// Says how to restore the objects.
 pub(super) fn tell_way_back(floods: &[Flood]) {
     let kinds = floods.iter().filter(|flood| flood.deletion.comes_back);
     let lines: Vec<_> = kinds

@@ -1,4 +1,4 @@
-//! What a person allows, on a node and through the API server.
+//! Defines the flags shared by `etcd-lifeboat space` and `kubectl lifeboat space`.
 
 #[cfg(feature = "kubernetes")]
 use etcd_space::plan::{Deletion, Stays, deletion};
@@ -45,7 +45,6 @@ pub(super) struct HowArgs {
 
 #[cfg(feature = "kubernetes")]
 impl HowArgs {
-    /// The kinds to delete.
     pub(super) fn deletions(&self) -> Result<Vec<Deletion>, Stays> {
         let mut all = Vec::new();
         for kind in &self.delete {
@@ -57,7 +56,7 @@ impl HowArgs {
         Ok(all)
     }
 
-    /// The command on a node that only looks.
+    /// Returns the arguments for a read-only `space` on a node.
     pub(super) fn look_command(&self) -> Vec<String> {
         let mut command = vec![
             "space".to_string(),
@@ -71,7 +70,7 @@ impl HowArgs {
         command
     }
 
-    /// The command on a node that frees space, after the person has said yes here.
+    /// Returns the arguments for `space --free` on a node, once the user has confirmed locally.
     pub(super) fn free_command(&self) -> Vec<String> {
         let mut command = self.look_command();
         command.extend(["--free".into(), "--yes".into()]);

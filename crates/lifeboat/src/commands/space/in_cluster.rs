@@ -1,4 +1,6 @@
-//! `kubectl lifeboat space`. It runs `etcd-lifeboat space` in the pod of a backup server: under the alarm, no pod can start, but those that run go on.
+//! Implements `kubectl lifeboat space` by running `etcd-lifeboat space` in a backup server pod.
+//!
+//! During a NOSPACE alarm no new pod can start, but existing pods keep running.
 
 use super::deletion::{delete, tell_way_back};
 use super::flags::HowArgs;
@@ -100,7 +102,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             let known = &report.deletable;
             let back_up = async { Ok(server.back_up().await?) };
             floods = delete(&client, &deletions, known, asked_as, back_up).await?;
-            // The number of objects was for all of it.
+            // Confirming a deletion also confirms the remaining steps.
             if floods.is_empty() && !report.is_well() {
                 confirm(consent, &cluster, &report)?;
             }
@@ -120,7 +122,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         let report = match freed {
             Ok(report) => report,
             Err(problem) => {
-                // It can be known only now that the objects do not fit.
+                // The attempt may have revealed that the live objects alone exceed the quota.
                 let now = server.inspect::<Report>(&look).await;
                 if let Ok(report) = now
                     && !report.delete_first.is_empty()

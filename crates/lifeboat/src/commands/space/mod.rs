@@ -1,8 +1,9 @@
-//! How full etcd is, and the way out when it is full.
+//! Implements `space`, which reports etcd's space usage and recovers from a NOSPACE alarm.
 //!
-//! - `flags`: what a person allows. `report`: what a person sees.
-//! - `deletion`: confirms and shows the deletion of objects.
-//! - `on_node`: `etcd-lifeboat space`. `in_cluster`: `kubectl lifeboat space`, which runs the same command in the pod of a backup server.
+//! - `on_node`: `etcd-lifeboat space`.
+//! - `in_cluster`: `kubectl lifeboat space`, which runs that command in a backup server pod.
+//! - `flags`, `report`: their shared flags and output.
+//! - `deletion`: the prompt and progress of `--delete`.
 
 #[cfg(feature = "kubernetes")]
 mod deletion;

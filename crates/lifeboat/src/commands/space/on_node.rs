@@ -1,4 +1,4 @@
-//! `etcd-lifeboat space`.
+//! Implements `etcd-lifeboat space`.
 
 #[cfg(feature = "kubernetes")]
 use super::deletion::{delete, tell_way_back};
@@ -87,7 +87,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         max_pause_s: how.max_pause,
         disks_have_room: how.disks_have_room,
     };
-    // A thread that waits for a disk that hangs would hold up the end.
+    // Dropping the runtime would wait for any thread that is blocked on a hung disk.
     let runtime = ManuallyDrop::new(runtime()?);
     let terminal = |is_given| Terminal {
         consent: Consent { is_given },
@@ -103,7 +103,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let is_confirmed = how.yes;
     #[cfg(feature = "kubernetes")]
     let floods = runtime.block_on(delete_first(&args, &place, limits, &terminal(how.yes)))?;
-    // The number of objects was for all of it, and nobody waits for a second question.
+    // Confirming a deletion also confirms the remaining steps; the user expects no second prompt.
     #[cfg(feature = "kubernetes")]
     let is_confirmed = is_confirmed || !floods.is_empty();
     let facts = if how.free {
@@ -128,7 +128,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         runtime.block_on(look(&place))?
     };
     if let Format::Table = args.output {
-        // To read a large backup takes a while.
+        // Print the overview first, because reading a large backup is slow.
         output::print(&overview(&facts, &place.run.connection.endpoint));
     }
     let mut done = Done::default();
@@ -147,7 +147,6 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     Ok(report.exit_code())
 }
 
-/// Deletes the objects that `--delete` names.
 #[cfg(feature = "kubernetes")]
 async fn delete_first(
     args: &Args,
@@ -179,13 +178,14 @@ fn is_of_live_data(error: &SpaceError) -> bool {
     }
 }
 
-/// What fills etcd, if there is a backup on this node.
+/// Returns space usage by resource, if this node has a backup.
 fn what_fills(place: &Place) -> Option<Top> {
     let repository = Repository::open(&place.backup_path).ok()?;
     top::read(repository, &PrefixArgs::default()).ok()
 }
 
-/// What fills etcd is read from the newest backup and the change log, which takes a while if it is large.
+/// Builds the report. Usage comes from the most recent backup and the change log, which can be
+/// slow.
 fn report(place: &Place, mut facts: Facts, done: &Done, limits: Limits) -> Report {
     let (mut objects, mut at) = (Vec::new(), None);
     if let Some((_, record)) = newest_of(place, &facts) {

@@ -1,4 +1,4 @@
-//! What was found, for people and scripts.
+//! Builds and renders the report of `space`.
 
 use crate::cli::exit_code;
 use crate::cli::output::{self, one_line};
@@ -13,50 +13,49 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use text::shell::ShellCommand;
 
-/// How many kinds of objects are named.
 const SHOWN: usize = 8;
 
-/// Scripts depend on its JSON.
+/// The command's output. Scripts depend on its JSON.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Report {
     pub(super) takes_writes: bool,
     #[serde(flatten)]
     pub(super) facts: Facts,
-    /// What forbids --free now.
+    /// The problems that currently block `--free`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) refusals: Vec<String>,
-    /// Whether members are restarting, and --free waits for all of these refusals to pass.
+    /// Whether members are restarting, so that `--free` waits for all refusals to clear.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) refusals_can_pass: bool,
-    /// What cannot be checked from this node.
+    /// Conditions that cannot be checked from this node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) caveats: Vec<String>,
-    /// What --free does, in this order.
+    /// The steps of `--free`, in order.
     pub(super) steps: Vec<Told>,
-    /// The kinds to delete, because the objects fill etcd without any old version.
+    /// The kinds to delete first, because live objects alone fill etcd.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) delete_first: Vec<String>,
-    /// What can be deleted if the objects do not fit any more, by the newest backup.
+    /// The kinds that may be deleted, according to the most recent backup.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) deletable: Vec<Deletable>,
-    /// What fills etcd, by the newest backup.
+    /// Space usage by resource, according to the most recent backup.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) objects: Vec<Used>,
-    /// The time that `objects` describes, if etcd was written to after the newest backup.
+    /// The time that `objects` describes, if etcd has changed since the most recent backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) objects_at: Option<Timestamp>,
 }
 
-/// A kind of which nothing is lost but a history.
+/// A kind whose deletion loses only historical records.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Deletable {
-    /// As kubectl takes it.
+    /// The kind as kubectl accepts it.
     pub(super) kind: String,
     pub(super) objects: u64,
     pub(super) bytes: u64,
 }
 
-/// What can be deleted, the largest first.
+/// Returns the deletable kinds, largest first.
 fn deletable(objects: &[Used]) -> Vec<Deletable> {
     let mut all: Vec<Deletable> = Vec::new();
     for used in objects {
@@ -80,7 +79,7 @@ fn deletable(objects: &[Used]) -> Vec<Deletable> {
     all
 }
 
-/// The kinds whose deletion would free a noticeable share of the space.
+/// Returns the kinds that take up at least 5% of the live data.
 fn large_kinds<'d>(
     facts: &Facts,
     deletable: &'d [Deletable],
@@ -90,7 +89,7 @@ fn large_kinds<'d>(
     large.map(|one| &one.kind)
 }
 
-/// A step, and how a person reads it. So a step that only newer versions know can be shown, too.
+/// A step with its description, so that steps added by newer versions can still be displayed.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Told {
     #[serde(flatten)]
@@ -122,7 +121,7 @@ impl Report {
             false => refusals(&facts, done, limits),
         };
         let is_forbidden = refusals.iter().any(Refusal::forbids_deletion);
-        // Without it, this program cannot ask an API server.
+        // Deletion needs the Kubernetes client.
         let can_delete = cfg!(feature = "kubernetes") && !is_forbidden;
         let is_to_delete = !steps.is_empty() && facts.is_full_of_objects() && can_delete;
         let large = large_kinds(&facts, &deletable).filter(|_| is_to_delete);
@@ -141,7 +140,7 @@ impl Report {
         }
     }
 
-    /// Whether etcd takes writes, and nothing is to do.
+    /// Returns whether etcd accepts writes and no steps remain.
     pub(super) fn is_well(&self) -> bool {
         self.takes_writes && self.steps.is_empty()
     }
@@ -161,7 +160,7 @@ impl Report {
         lines.collect()
     }
 
-    /// What fills etcd, and what to do. `free` is the command that does it.
+    /// Renders the space usage and next steps. `free` is the command to suggest.
     pub(super) fn text(&self, free: &'static str) -> String {
         let mut text = String::new();
         if !self.objects.is_empty() {
@@ -209,7 +208,7 @@ impl Report {
     }
 }
 
-/// Which cluster it is, and how full its members are. `asked` says where that is known from.
+/// Renders the cluster's state and its members' sizes. `asked` is the node or endpoint queried.
 pub(super) fn overview(facts: &Facts, asked: &str) -> String {
     let members = match facts.members.len() {
         1 => "1 member".into(),
