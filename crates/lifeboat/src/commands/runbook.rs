@@ -46,6 +46,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         let (config, client) = args.cluster.config_and_client().await?;
         let reading = tokio::time::timeout(ANSWER_WITHIN, read_facts(&client)).await;
         let facts = reading
+            .ok()
             .context(
                 "the API server is not responding; run `etcd-lifeboat cluster-restore` on a \
              control-plane node for a diagnosis and next steps",

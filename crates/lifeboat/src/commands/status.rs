@@ -5,7 +5,7 @@ use crate::cli::exit_code;
 use crate::cli::flags::cluster::ClusterArgs;
 use crate::cli::output::{self, Format};
 use crate::cli::runtime::runtime;
-use anyhow::{Context, anyhow};
+use anyhow::anyhow;
 use cluster_api::resources::OffsiteStatus;
 use cluster_client::status::overview;
 use cluster_client::status::overview::{NodeOverview, Overview};
@@ -123,11 +123,13 @@ pub(crate) fn list(args: Args) -> anyhow::Result<u8> {
 
 async fn read_overview(client: &Client, now: Timestamp) -> anyhow::Result<Overview> {
     let read = tokio::time::timeout(ANSWER_WITHIN, overview::read_overview(client, now)).await;
-    read.context(
-        "the API server is not responding. On a control-plane node, run `etcd-lifeboat \
-         list` to see the local backups and `etcd-lifeboat space` to check whether etcd is \
-         full",
-    )?
+    read.map_err(|_| {
+        anyhow!(
+            "the API server is not responding. On a control-plane node, run `etcd-lifeboat \
+             list` to see the local backups and `etcd-lifeboat space` to check whether etcd is \
+             full"
+        )
+    })?
     .map_err(|error| {
         let problem = cluster_client::api_error_message(&error);
         anyhow!("cannot read the cluster state: {problem}")

@@ -93,7 +93,7 @@ impl PrefixArgs {
     }
 }
 
-/// Where a command on a node reads.
+/// The backups or snapshot that a command on a node reads from.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct PlaceArgs {
     /// Read from a single backup or snapshot. Accepts a backup name or path, `latest`, any etcd

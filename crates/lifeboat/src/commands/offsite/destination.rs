@@ -5,7 +5,7 @@ use offsite::catalog::filter::Whose;
 use offsite::store::{Store, StoreSettings, StoreUrl};
 use std::path::PathBuf;
 
-/// Where copies are.
+/// The off-site destination.
 #[derive(Debug, clap::Args)]
 pub(super) struct DestinationArgs {
     /// Off-site destination: s3://BUCKET/PREFIX, az://CONTAINER/PREFIX, gs://BUCKET/PREFIX or
@@ -34,7 +34,7 @@ impl DestinationArgs {
     }
 }
 
-/// Which copies are meant.
+/// Filters for off-site backups.
 #[derive(Debug, clap::Args)]
 pub(super) struct FilterArgs {
     /// Only include backups from this node

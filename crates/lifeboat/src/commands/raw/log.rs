@@ -70,7 +70,11 @@ fn item(change: &KeyChange<'_>) -> Value {
 fn line(change: &KeyChange<'_>) -> String {
     let (what, value) = (what(change), change.value);
     let at = change.at.map_or_else(|| "at an unknown time".into(), local);
-    let before = if change.is_exact { "" } else { "before " };
+    let before = if change.is_exact || change.at.is_none() {
+        ""
+    } else {
+        "before "
+    };
     let value = value.map_or_else(String::new, |value| format!("  {}\n", shown(value)));
     let (revision, key) = (change.revision, shown(change.key));
     format!("{before}{at}  revision {revision}  {what}  {key}\n{value}")

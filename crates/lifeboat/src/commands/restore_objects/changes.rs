@@ -3,6 +3,7 @@
 use crate::cli::output::one_line;
 use object_restore::cluster::Changes;
 use serde_json::Value;
+use text::escape::counted;
 
 /// Values with more lines, or longer ones, are truncated.
 const MAX_LINES: usize = 12;
@@ -46,7 +47,8 @@ fn both(from: Option<&Value>, to: Option<&Value>) -> String {
             text += &format!("    {sign} {}\n", cut(line, MAX_CHARS));
         }
         if different.len() > MAX_LINES {
-            text += &format!("    {sign} … {} more lines\n", different.len() - MAX_LINES);
+            let more = counted(different.len() - MAX_LINES, "more line");
+            text += &format!("    {sign} … {more}\n");
         }
     }
     text
