@@ -121,7 +121,8 @@ pub enum RunError {
     /// The run panicked.
     #[error(
         "the backup failed because of a bug in etcd-lifeboat. See the log for details, and \
-         please report the bug. Run `etcd-lifeboat verify` on the most recent backup"
+         please report the bug. Run `etcd-lifeboat verify` on the most recent backup to check \
+         that it is intact"
     )]
     Bug,
 }

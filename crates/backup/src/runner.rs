@@ -383,7 +383,7 @@ impl Runner {
         };
         let found = self
             .disk
-            .run("reading the newest backup", finding)
+            .run("reading the most recent backup", finding)
             .await??;
         Ok(found.map(Arc::new))
     }

@@ -101,9 +101,9 @@ where
     let found = all.list(&ListParams::default()).await;
     let ignored = |object: Lenient<K>| Ignored {
         problem: format!(
-            "{} {} is ignored because this cluster uses a different API group. Recreate it \
-             with apiVersion {}, or run `kubectl lifeboat move-resources` to migrate all \
-             resources",
+            "{} {} is ignored because the operator uses a different API group on this \
+             cluster. Recreate it with apiVersion {}, or run `kubectl lifeboat \
+             move-resources` to migrate all resources",
             K::kind(&other),
             object.name_any(),
             K::api_version(&in_force)

@@ -77,7 +77,7 @@ pub fn node_directory(path: &str) -> Result<String, InvalidDirectory> {
     }
     let is_in = |dir: &&str| path == *dir || path.starts_with(&format!("{dir}/"));
     if NOT_FILES.iter().chain(&[REPOSITORY]).any(is_in) {
-        return refused("the path is reserved");
+        return refused("the path is reserved for the system or for backups");
     }
     Ok(path.into())
 }

@@ -66,8 +66,8 @@ pub struct InvalidConfiguration(String);
 pub fn parse(text: &str) -> Result<Vec<EncryptedResources>, InvalidConfiguration> {
     let configuration: Configuration = serde_saphyr::from_str(text).map_err(|error| {
         InvalidConfiguration(match error.location() {
-            Some(location) => format!("unexpected YAML at line {}", location.line()),
-            None => "unexpected YAML".into(),
+            Some(location) => format!("invalid or unexpected YAML at line {}", location.line()),
+            None => "invalid or unexpected YAML".into(),
         })
     })?;
     let groups: Vec<_> = configuration.resources.into_iter().map(group).collect();
@@ -80,18 +80,20 @@ pub fn parse(text: &str) -> Result<Vec<EncryptedResources>, InvalidConfiguration
     });
     if groups.len() > MAX_NAMES {
         return Err(InvalidConfiguration(format!(
-            "more than {MAX_NAMES} resource groups"
+            "the file lists more than {MAX_NAMES} resource groups"
         )));
     }
     let mut count = 0;
     for name in names {
         count += 1;
         if count > MAX_NAMES {
-            return Err(InvalidConfiguration(format!("more than {MAX_NAMES} names")));
+            return Err(InvalidConfiguration(format!(
+                "the file lists more than {MAX_NAMES} resources, providers and keys"
+            )));
         }
         if name.len() > MAX_NAME_BYTES {
             return Err(InvalidConfiguration(format!(
-                "a name is longer than {MAX_NAME_BYTES} bytes"
+                "a resource, provider or key name is longer than {MAX_NAME_BYTES} bytes"
             )));
         }
     }

@@ -180,7 +180,7 @@ impl Transaction {
     async fn next(&mut self) -> Result<Bytes, RunError> {
         let piece = self.stream.next().await?.ok_or_else(|| RunError::Cut {
             received_bytes: self.received_bytes,
-            problem: "the database file had not been fully copied".into(),
+            problem: "the stream must stay open until the database file has been copied".into(),
         })?;
         self.received_bytes += piece.len() as u64;
         Ok(piece)
@@ -216,7 +216,7 @@ impl Database {
         if newest < meta.txid {
             return Err(unusable(
                 db,
-                "the member is using a different, newer file; check --data-dir",
+                "the file is older than the database that the member is using; check --data-dir",
             ));
         }
         let bytes = 2 * meta.page_size as usize;

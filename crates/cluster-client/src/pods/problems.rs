@@ -20,7 +20,7 @@ const REMEDIES: [(&str, &str); 7] = [
     ),
     (
         "security context constraint",
-        "reapply the manifests with --openshift or --microshift",
+        "regenerate the manifests with --openshift or --microshift and apply them",
     ),
     (
         "violates PodSecurity",
@@ -33,8 +33,8 @@ const REMEDIES: [(&str, &str); 7] = [
     ("ErrImage", PUSH),
     ("ImagePullBackOff", PUSH),
 ];
-const PUSH: &str = "push the image to a registry that the nodes can pull from, or reapply the manifests with a \
- different --image";
+const PUSH: &str = "push the image to a registry that the nodes can pull from, or regenerate the manifests with a \
+ different --image and apply them";
 
 /// Phrases after which admission lists every pod field and constraint, which is cut off.
 const BEFORE_A_LIST: [&str; 2] = ["security context constraint", "violates PodSecurity"];

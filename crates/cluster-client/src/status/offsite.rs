@@ -41,9 +41,9 @@ pub(crate) fn lost(node: &str, copies: &OffsiteStatus) -> Option<String> {
 pub(crate) fn other_server(node: &str, copies: &OffsiteStatus) -> Option<String> {
     let newest = copies.other_server.as_ref()?;
     Some(format!(
-        "{node}: another backup server is uploading to {} as this node (most recent upload: \
-         {newest}). You could restore the wrong server's backup by mistake. Give each cluster its \
-         own bucket or prefix",
+        "{node}: another backup server is uploading to {} under the same node name (most recent \
+         upload: {newest}). You could restore the wrong server's backup by mistake. Give each \
+         cluster its own bucket or prefix",
         copies.url
     ))
 }

@@ -33,8 +33,8 @@ pub enum PastError {
     #[error(transparent)]
     Timeline(#[from] TimelineError),
     #[error(
-        "no history is available for {at}: this disk no longer has a backup that covers that \
-         time. Since then, etcd has been reset or restored. Try another node, or use --from to \
+        "no history is available for {at}, which is before etcd was reset or restored. This \
+         disk no longer has a backup that covers that time. Try another node, or use --from to \
          read an off-site backup"
     )]
     NoBackup { at: Timestamp },
