@@ -25,8 +25,8 @@ use std::time::{Duration, Instant};
 const OTHER_ENDS_WITHIN: Duration = Duration::from_secs(600);
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// Advice for when no backup can be taken.
-const INSTEAD: &str =
-    "Free up space on the backup disk, or use --backup-dir to back up to a different disk";
+const INSTEAD: &str = "If the problem is the backup disk, free up space on it or use --backup-dir \
+    to back up to a different disk";
 /// Long enough to read a backup of the largest etcd database.
 const READ_WITHIN: Duration = Duration::from_secs(300);
 const LOOKING: &str = "looking for the most recent backup";
@@ -69,7 +69,7 @@ pub(super) async fn live_now(
     if !is_current(&record, facts) {
         return None;
     }
-    console.report("reading the newest backup");
+    console.report("reading the most recent backup");
     read_live(path, record, facts).await
 }
 

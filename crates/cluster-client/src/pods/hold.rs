@@ -15,7 +15,8 @@ pub enum HoldError {
     #[error("the node is not responding")]
     Timeout(#[from] Elapsed),
     #[error(
-        "lost the connection to the API server: run `list` to check whether the backup is held"
+        "lost the connection to the API server; run `kubectl lifeboat list` to check whether the \
+         backup is held"
     )]
     ConnectionLost,
     #[error("{node}: {message}")]

@@ -138,7 +138,9 @@ impl Step {
             Step::BackUp => {
                 "take a verified backup, unless the most recent one is up to date".into()
             }
-            Step::Compact => "compact old revisions (they remain available in the backup)".into(),
+            Step::Compact => {
+                "compact old revisions (afterward, they can be recovered only from a backup)".into()
+            }
             Step::MoveLeader { member, .. } => {
                 format!(
                     "transfer leadership to {member}, so that leases do not expire while the \
@@ -165,11 +167,7 @@ impl Step {
                 "clear the NOSPACE alarm if every member's database is below 90% of its quota"
                     .into()
             }
-            Step::TryWrite => {
-                "perform a test write, then check a minute later that the NOSPACE alarm has \
-                 not returned"
-                    .into()
-            }
+            Step::TryWrite => "perform a test write, then watch for a new NOSPACE alarm".into(),
         }
     }
 }
