@@ -1,14 +1,15 @@
-//! The templates of `kubectl get -o jsonpath=…`: text, and paths in braces (kubernetes/client-go: `util/jsonpath`).
+//! Implements `kubectl get -o jsonpath=…` templates: literal text with paths in braces
+//! (kubernetes/client-go: `util/jsonpath`).
 //!
-//! kubectl's paths are older than RFC 9535. They begin without `$`, and names have characters that the RFC only takes in quotes.
+//! kubectl's syntax predates RFC 9535: `$` is optional, and names may contain characters that the
+//! RFC allows only in quotes.
 
 use jsonpath_rust::JsonPath;
 use serde_json::Value;
 
-/// So deep can `range` be nested.
+/// Maximum nesting depth of `range`.
 const MAX_DEPTH: usize = 16;
 
-/// Why a template cannot be parsed.
 #[derive(Debug, thiserror::Error)]
 pub enum TemplateError {
     #[error("{{range}} cannot be nested more than {MAX_DEPTH} levels deep")]
@@ -36,17 +37,15 @@ pub struct Template(Vec<Part>);
 #[derive(Debug, Clone, PartialEq)]
 enum Part {
     Text(String),
-    /// As in RFC 9535.
+    /// An RFC 9535 query.
     Path(String),
-    /// Its parts, for each value of the path.
+    /// A query, and the body to render for each match.
     Range(String, Vec<Part>),
 }
 
 impl Template {
-    /// # Errors
-    /// What is wrong with the template.
     pub fn parse(text: &str) -> Result<Self, TemplateError> {
-        // People leave out the braces, and mean a path.
+        // Treat input without braces as a single path.
         let path = match text.contains('{') {
             true => text.to_string(),
             false => format!("{{{text}}}"),
@@ -55,7 +54,7 @@ impl Template {
         parts(&mut rest, 0).map(Template)
     }
 
-    /// Fills in the template. What does not exist is empty, as in kubectl.
+    /// Renders the template. As in kubectl, a missing field renders as empty.
     pub fn render(&self, value: &Value) -> String {
         let mut text = String::new();
         fill(&self.0, value, &mut text);
@@ -97,7 +96,7 @@ fn parts(rest: &mut &str, depth: usize) -> Result<Vec<Part>, TemplateError> {
     Ok(parts)
 }
 
-/// Where a character is outside of quotes.
+/// Returns the offset of the first unquoted, unescaped `wanted`.
 fn end_of(text: &str, wanted: char) -> Option<usize> {
     let mut quote = None;
     let mut is_escaped = false;
@@ -115,7 +114,7 @@ fn end_of(text: &str, wanted: char) -> Option<usize> {
     None
 }
 
-/// Text such as `"\n"`.
+/// Decodes a string literal such as `"\n"`.
 fn unquoted(text: &str) -> Result<String, TemplateError> {
     let wrong = || TemplateError::InvalidString(text.into());
     let quote = text.chars().next().unwrap_or('"');
@@ -130,9 +129,9 @@ fn unquoted(text: &str) -> Result<String, TemplateError> {
     serde_json::from_str(&format!("\"{json}\"")).map_err(|_| wrong())
 }
 
-/// A path as RFC 9535 writes it.
+/// Translates a kubectl path into an RFC 9535 query.
 fn path_of(text: &str) -> Result<String, TemplateError> {
-    // In a `range`, both are the value of the moment.
+    // Inside a `range`, both `$` and `@` refer to the current element.
     let mut rest = text.strip_prefix(['$', '@']).unwrap_or(text);
     let mut query = String::from("$");
     while !rest.is_empty() {
@@ -176,7 +175,7 @@ fn path_of(text: &str) -> Result<String, TemplateError> {
             }
         };
     }
-    // Whether it is one does not depend on the value.
+    // Any value will do for a syntax check.
     if Value::Null.query(&query).is_err() {
         return Err(TemplateError::InvalidPath(text.into()));
     }
@@ -209,7 +208,8 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    /// With the results of kubectl 1.37: `kubectl label --local -f pod.json my-label=1 --overwrite -o jsonpath=…`.
+    /// The expected values are from kubectl 1.37: `kubectl label --local -f pod.json my-label=1
+    /// --overwrite -o jsonpath=…`.
     #[test]
     fn templates_give_what_they_give_in_kubectl() {
         let pod = json!({
@@ -243,7 +243,7 @@ mod tests {
                 "{\"image\":\"i:2\",\"name\":\"y\"}",
             ),
             ("{@.metadata.name}", "a"),
-            // kubectl takes this for text.
+            // kubectl treats this as literal text.
             (".metadata.name", "a"),
         ] {
             let filled = Template::parse(template).unwrap().render(&pod);

@@ -1,25 +1,25 @@
-//! Asks the person at the terminal.
+//! Prompts the user for confirmations and choices.
 //!
-//! A person types the name of the member and not that of the cluster: kubeadm names every cluster `kubernetes`.
+//! Prompts ask for the member name, because kubeadm names every cluster `kubernetes`.
 
 use super::output;
 use anyhow::{Context, bail};
 use std::io::{IsTerminal, Write};
 
-/// Whether a person was asked, or has said yes before.
+/// Asks for confirmation unless it was given in advance.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Consent {
-    /// `--yes`.
+    /// Set by `--yes`.
     pub(crate) is_given: bool,
 }
 
 impl Consent {
-    /// Lets the person type the name of this node's member, so that nothing happens on the wrong node.
+    /// Requires the user to type the local member's name, to guard against using the wrong node.
     pub(crate) fn ask(self, member: &str, what: &str) -> anyhow::Result<()> {
         self.ask_for("the name of this member", member, what)
     }
 
-    /// Lets the person type a word.
+    /// Requires the user to type `word`, which the prompt describes as `called`.
     pub(crate) fn ask_for(self, called: &str, word: &str, what: &str) -> anyhow::Result<()> {
         if self.is_given {
             return Ok(());
@@ -45,7 +45,8 @@ impl Consent {
     }
 }
 
-/// Lets the person choose one of several, and returns its name. A script gets the first one, and a warning that names the others.
+/// Asks the user to choose an option and returns its name. Without a terminal, picks the first and
+/// lists the others in a warning.
 pub(crate) fn choose<'o>(question: &str, options: &[(&'o str, String)]) -> anyhow::Result<&'o str> {
     let (first, others) = options.split_first().context("nothing to choose from")?;
     let text = |(name, text): &(&str, String)| output::one_line(&format!("{name}: {text}"));
@@ -84,7 +85,7 @@ pub(crate) fn choose<'o>(question: &str, options: &[(&'o str, String)]) -> anyho
     }
 }
 
-/// Says what happens, with the time, on standard error.
+/// Prints a timestamped progress line to standard error.
 pub(crate) fn report_step(text: &str) {
     let now = jiff::Timestamp::now().to_zoned(jiff::tz::TimeZone::UTC);
     let text = output::one_line(text);

@@ -26,7 +26,7 @@ const BAD: [&str; 10] = [
     "unreadable",
 ];
 
-/// Adds color if the stream that the text is written to wants it.
+/// Adds color if it is enabled for the output stream.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Painter {
     is_enabled: bool,

@@ -1,8 +1,8 @@
-//! What the exit codes mean.
+//! Defines the process exit codes.
 
-/// The work is done, or the backup is proven.
+/// The command succeeded, or the backup passed verification.
 pub(crate) const DONE: u8 = 0;
-/// It failed, or the backup is not proven.
+/// The command failed, or the backup could not be verified.
 pub(crate) const FAILED: u8 = 1;
-/// The command line is wrong.
+/// The command line is invalid.
 pub(crate) const USAGE: u8 = 2;

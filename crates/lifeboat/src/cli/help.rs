@@ -69,7 +69,7 @@ pub(crate) fn parse<P: Parser>(groups: &[Group]) -> P {
     P::from_arg_matches(&matches).unwrap_or_else(|error| error.format(&mut command).exit())
 }
 
-/// Names that this build does not have, because a feature is disabled, are omitted.
+/// Applies the grouped help template, omitting commands whose feature is disabled.
 fn grouped(command: Command, groups: &[Group]) -> Command {
     let styles = command.get_styles();
     let (header, literal) = (styles.get_header(), styles.get_literal());

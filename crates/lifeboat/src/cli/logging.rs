@@ -1,4 +1,4 @@
-//! Logs, on standard error.
+//! Sets up logging to standard error.
 
 use clap::ValueEnum;
 use tracing_subscriber::filter::{LevelFilter, Targets};
@@ -24,7 +24,7 @@ pub(crate) fn start(format: LogFormat) {
         LogFormat::Text => lines.boxed(),
         LogFormat::Json => lines.json().flatten_event(true).boxed(),
     };
-    // Each layer of the Kubernetes client logs the same failure. This program logs it once.
+    // Every layer of the Kubernetes client logs the same failure; etcd-lifeboat logs it once.
     let ours = Targets::new()
         .with_default(LevelFilter::INFO)
         .with_target("kube", LevelFilter::OFF)

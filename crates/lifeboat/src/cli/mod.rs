@@ -1,4 +1,5 @@
-//! What all commands share: exit codes, flags, output, the runtime.
+//! Provides what the commands share: argument handling (`flags`, `source`, `help`), terminal I/O
+//! (`output`, `ask`, `progress_bar`), `logging`, `exit_code` and the async `runtime`.
 
 pub(crate) mod ask;
 pub(crate) mod color;

@@ -1,4 +1,4 @@
-//! Output for people and scripts.
+//! Prints results, tables and diagnostics.
 
 use super::color::Painter;
 use clap::ValueEnum;
@@ -22,7 +22,7 @@ pub(crate) fn print(text: &str) {
     let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
 }
 
-/// Checks that a directory for the files of a command exists.
+/// Checks that the output directory exists.
 #[cfg(any(feature = "kubernetes", feature = "offsite"))]
 pub(crate) fn require_directory(path: &std::path::Path) -> anyhow::Result<()> {
     anyhow::ensure!(
@@ -33,12 +33,11 @@ pub(crate) fn require_directory(path: &std::path::Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Prints an error to standard error.
 pub(crate) fn error(text: &str) {
     note(&format!("error: {text}"));
 }
 
-/// Prints what a person should know to standard error.
+/// Prints a diagnostic to standard error, escaping control characters.
 pub(crate) fn note(text: &str) {
     let mut text = printable(text);
     if text.starts_with("error: ") || text.starts_with("warning: ") {
@@ -47,12 +46,12 @@ pub(crate) fn note(text: &str) {
     let _ = writeln!(std::io::stderr().lock(), "{text}");
 }
 
-/// An error with its causes. A cause that is already part of the message is not repeated.
+/// Formats an error with its causes, skipping any that the message already includes.
 pub(crate) fn with_causes(error: &anyhow::Error) -> String {
     text::causes::with_causes(error.as_ref())
 }
 
-/// A table without borders, as kubectl prints it.
+/// Formats a borderless table in kubectl's style.
 pub(crate) fn table<'h>(
     header: impl IntoIterator<Item = &'h str>,
     rows: impl IntoIterator<Item = impl IntoIterator<Item = String>>,

@@ -1,4 +1,4 @@
-//! A progress bar on a terminal.
+//! Shows progress on a terminal.
 
 use disk::progress::Monitor;
 use indicatif::{ProgressBar, ProgressStyle};

@@ -1,4 +1,4 @@
-//! The report of a verification, for people.
+//! Formats a verification report as text.
 
 use super::color::Painter;
 use super::output;
@@ -11,7 +11,7 @@ pub(crate) fn for_people(name: &str, report: &Report) -> String {
     };
     let verdict = match report.ok {
         false => "NOT OK",
-        // The same hash as that of a member proves it, too.
+        // A hash that matches a member's also shows that the snapshot is complete.
         true if passed("trailer", None) && !passed("member", Some(true)) => {
             "intact, but completeness could not be verified"
         }
@@ -47,7 +47,7 @@ pub(crate) fn for_people(name: &str, report: &Report) -> String {
     text
 }
 
-/// Errors and warnings of a check, one per line.
+/// Formats a check's errors and warnings, one per line.
 fn findings(check: &Check) -> String {
     let mut text = String::new();
     for (kind, lines) in [("error", &check.errors), ("warning", &check.warnings)] {

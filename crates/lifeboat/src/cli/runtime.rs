@@ -1,4 +1,4 @@
-//! The runtime for asynchronous code. It has one thread.
+//! Builds the single-threaded async runtime.
 
 use anyhow::Context;
 use tokio::runtime::{Builder, Runtime};

@@ -1,4 +1,4 @@
-//! The backup or snapshot that a person names, for all commands that read one: also a copy off the node, as `s3://BUCKET/PREFIX`.
+//! Resolves a backup argument: a name, a path, or an off-site URL such as `s3://BUCKET/PREFIX`.
 
 use super::ask;
 use restore::{Chosen, FoundPoint, LATEST, QUESTION, Wanted, choose, find_point};
@@ -37,17 +37,18 @@ pub(crate) struct SourceArgs {
     offsite_key: Option<PathBuf>,
 }
 
-/// A source that was found. A copy that was fetched for it is removed with this.
+/// A resolved backup or snapshot. Dropping it removes any temporary download.
 pub(crate) struct Source {
     pub(crate) chosen: Chosen,
-    /// What names just this copy off the node, on any machine.
+    /// A URL that identifies exactly this off-site backup, on any machine.
     pub(crate) url: Option<String>,
     #[cfg(feature = "offsite")]
     _fetched: Option<Fetched>,
 }
 
 impl SourceArgs {
-    /// The snapshot that a person means. A copy off the node is brought into a hidden directory in `dir` first.
+    /// Resolves `text` to a snapshot. An off-site backup is downloaded to a hidden directory in
+    /// `dir`.
     pub(crate) fn find(
         &self,
         text: impl AsRef<OsStr>,
@@ -57,7 +58,7 @@ impl SourceArgs {
         self.find_before(text.as_ref(), root, dir, None)
     }
 
-    /// The same for a snapshot that must not be newer than a moment.
+    /// Like `find`, but selects an off-site backup no later than `moment`.
     #[cfg(feature = "offsite")]
     fn find_before(
         &self,
@@ -66,7 +67,7 @@ impl SourceArgs {
         dir: &Path,
         moment: Option<Wanted>,
     ) -> anyhow::Result<Source> {
-        // A URL is text, and a path can have any bytes.
+        // A path may be arbitrary bytes, but a URL must be UTF-8.
         let copy = text.to_str().map(|text| NamedCopy::parse(text, moment));
         let Some(copy) = copy.transpose()?.flatten() else {
             return Ok(Source {
@@ -118,7 +119,8 @@ impl SourceArgs {
         Ok(Source { chosen, url: None })
     }
 
-    /// The same for a moment, to which the change log in `root` leads from a backup. `latest` is then the newest backup before it.
+    /// Like `find`, but also locates `moment` in the change log in `root`. `latest` then means the
+    /// most recent backup before that point.
     pub(crate) fn find_at(
         &self,
         text: &OsStr,
@@ -140,7 +142,8 @@ impl SourceArgs {
         Ok((source, Some(found)))
     }
 
-    /// The same for a command that works with the directory of the backups: a copy comes into it, and stays. Returns its path.
+    /// Downloads an off-site backup into the backup directory, where it remains, and returns its
+    /// path. Returns `text` unchanged if it is not a URL.
     #[cfg(feature = "offsite")]
     pub(crate) fn bring_to(
         &self,
@@ -154,10 +157,10 @@ impl SourceArgs {
         durable_file::create_dir_all(root)
             .map_err(|error| anyhow::anyhow!("cannot create {}: {error}", root.display()))?;
         let path = match copy.bring(self.offsite_key.as_deref(), root) {
-            // An earlier call has brought it, for example with --plan.
+            // Already downloaded, for example by a --dry-run.
             Err(error) => match error.downcast::<FetchError>()? {
                 FetchError::Brought { place } => place,
-                // Another node can have backed up in the same second.
+                // Another node may have taken a backup in the same second.
                 FetchError::Transfer(TransferError::There { place }) => anyhow::bail!(
                     "cannot download the backup: {} already contains a different backup. \
                      Run `etcd-lifeboat offsite fetch --to DIR` to download it to another \
@@ -214,11 +217,11 @@ pub(crate) fn download(
         &notify,
     );
     bar.finish();
-    // What was not checked to its end looks damaged, and nobody wants the next step of the command.
+    // An interrupted verification looks like corruption, and the command must not continue.
     anyhow::ensure!(!work.stop.wanted(), "interrupted");
     let needs_other_key = fetched.as_ref().is_err_and(FetchError::needs_other_key);
     fetched.map_err(|error| match needs_other_key && request.name.is_none() {
-        // After a cluster was lost, the next one can have another key.
+        // A cluster that replaced a lost one may use a different key.
         true => anyhow::anyhow!(
             "{error}. Your key may still decrypt older backups; choose one from `{}` \
              and download it by name",
@@ -228,7 +231,7 @@ pub(crate) fn download(
     })
 }
 
-/// `latest` can mean several backups, if etcd has begun again.
+/// Asks which backup `latest` means if it is ambiguous because etcd was reset or restored.
 fn meant(chosen: Chosen, root: &Path) -> anyhow::Result<Chosen> {
     let several = chosen.latest.as_ref().filter(|one| !one.others.is_empty());
     let Some(latest) = several else {
@@ -244,31 +247,30 @@ fn meant(chosen: Chosen, root: &Path) -> anyhow::Result<Chosen> {
 #[cfg(feature = "offsite")]
 struct Fetched(HiddenDir);
 
-/// How the hidden directory of a copy is named.
 #[cfg(feature = "offsite")]
 const COPY: &str = "etcd-lifeboat-copy-";
 
 #[cfg(feature = "offsite")]
 impl Drop for Fetched {
     fn drop(&mut self) {
-        // What stays after an error is hidden, and named for what it is.
+        // If removal fails, the leftover directory is hidden and clearly named.
         let _ = durable_file::remove_dir(&self.0.path);
     }
 }
 
-/// A copy that a URL names.
+/// A parsed off-site backup URL.
 #[cfg(feature = "offsite")]
 struct NamedCopy<'n> {
     place: StoreUrl,
     backup: Option<&'n str>,
     node: Option<&'n str>,
-    /// Of several, the newest one until then.
+    /// If several backups match, selects the most recent one up to this point.
     moment: Option<Wanted>,
 }
 
 #[cfg(feature = "offsite")]
 impl<'n> NamedCopy<'n> {
-    /// `None` if the text is not a URL.
+    /// Returns `None` if `text` is not a URL.
     fn parse(text: &'n str, moment: Option<Wanted>) -> anyhow::Result<Option<Self>> {
         if !text.contains("://") {
             return Ok(None);
@@ -278,7 +280,7 @@ impl<'n> NamedCopy<'n> {
             None => (text, None),
         };
         let is_backup = |which: &&str| {
-            // The revision can follow it.
+            // The name may have a revision suffix.
             let name = which.rsplit_once("-r").map_or(*which, |(name, _)| name);
             time_of_name(name).is_some()
         };
@@ -297,16 +299,17 @@ impl<'n> NamedCopy<'n> {
         }))
     }
 
-    /// The URL of the copy that was brought to a directory. The newest one is another one on another node, or a minute later.
+    /// Returns the exact URL of a downloaded backup. The URL as given could select a different
+    /// backup on another node or a minute later.
     fn url_of(&self, brought: &Path) -> Option<String> {
         let record = restore::Source::open(brought).ok()?.record?;
         let (name, revision) = (brought.file_name()?.display(), record.snapshot.revision);
-        // As the store names it.
+        // Spell the node name as the store does.
         let Holder { node, .. } = Holder::of(0, &record.node, LineageId(0));
         Some(format!("{}#{node}/{name}-r{revision}", self.place))
     }
 
-    /// For example of k3s.
+    /// Downloads the snapshot if the URL refers to one from another tool, such as k3s.
     fn snapshot_of_another_tool(&self, to: &Path) -> anyhow::Result<Option<PathBuf>> {
         let bar = Bar::new();
         let fetched = foreign_snapshots::fetch(&self.place, &StoreSettings::default(), to, &bar);

@@ -1,9 +1,9 @@
-//! What `--version` prints.
+//! Builds the `--version` string.
 
 use std::env::consts::ARCH;
 use std::sync::LazyLock;
 
-/// `cargo xtask dist` names it. Other builds do not know it, so that a commit does not build the program again.
+/// Set only by `cargo xtask dist`, so that other builds are not invalidated by every commit.
 const COMMIT: Option<&str> = option_env!("ETCD_LIFEBOAT_COMMIT");
 const LIBC: &str = if cfg!(target_env = "musl") {
     "musl"
@@ -11,7 +11,7 @@ const LIBC: &str = if cfg!(target_env = "musl") {
     "gnu"
 };
 
-/// The version, and in parentheses what distinguishes programs of one version.
+/// The version, followed by the commit and target in parentheses.
 pub(crate) static VERSION: LazyLock<String> = LazyLock::new(|| {
     let commit = COMMIT.map(|commit| format!("{commit}, "));
     let commit = commit.unwrap_or_default();

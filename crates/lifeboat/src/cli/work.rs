@@ -1,15 +1,15 @@
-//! Lets a command remove what it has begun after a signal.
+//! Gives a command time to clean up after a signal.
 
 use super::runtime::runtime;
 use backup::stop::{STOP_WITHIN, Stop};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-/// What a shell expects of a program that a signal has ended.
+/// The exit code that shells expect after an interrupt.
 const INTERRUPTED: i32 = 130;
 
-/// Work of a command that ends by itself after a signal, so that it can remove what it has begun. Where it hangs, the process ends soon after. Without such work,
-/// it ends at once.
+/// Delays exit after a signal so that its holder can clean up. The process still exits after
+/// `STOP_WITHIN` in case the holder hangs, or immediately if no guard exists.
 pub(crate) struct Work {
     pub(crate) stop: Stop,
 }
@@ -35,7 +35,7 @@ impl Drop for Work {
     }
 }
 
-/// A thread of its own waits for the signals.
+/// Spawns a thread that waits for a signal and then exits the process.
 fn watched() -> anyhow::Result<Stop> {
     let runtime = runtime()?;
     let stop = runtime.block_on(async { Stop::on_signals() })?;

@@ -1,4 +1,4 @@
-//! `etcd-lifeboat backup`.
+//! Implements `etcd-lifeboat backup`.
 
 use crate::cli::exit_code;
 use crate::cli::flags::node::NodeArgs;
@@ -22,7 +22,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use text::escape::counted;
 
-/// How long to wait before trying to get the lock again.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
 
 /// Take a verified backup now
@@ -100,7 +99,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     };
     let maker = Maker {
         keep: Keep::newest(policy),
-        // A timeout that no clock can hold never ends.
+        // A timeout that overflows the clock means no deadline.
         deadline: Instant::now().checked_add(args.lock_timeout),
         bar: bar.clone(),
         stop,
@@ -119,7 +118,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         }
         (made, others)
     });
-    // A hanging disk must not keep the process alive.
+    // A hung disk must not keep the process alive.
     runtime.shutdown_timeout(Duration::from_millis(200));
     bar.finish();
     let mut code = exit_code::DONE;
@@ -148,7 +147,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     Ok(code)
 }
 
-/// The record, with those of other etcds of the node.
+/// The backup's metadata, plus that of any additional etcd instances.
 #[derive(Serialize)]
 struct Printed<'r> {
     #[serde(flatten)]
@@ -157,10 +156,10 @@ struct Printed<'r> {
     other_etcds: Vec<&'r Record>,
 }
 
-/// Makes backups, one after another.
+/// Takes backups one at a time.
 struct Maker {
     keep: Keep,
-    /// Until when it waits for the lock of a repository.
+    /// When to stop waiting for a repository lock.
     deadline: Option<Instant>,
     bar: Bar,
     stop: Stop,
@@ -198,7 +197,7 @@ impl Maker {
     }
 }
 
-/// What was made, and its warnings, one a line.
+/// Formats a summary of the backup, followed by one line per warning.
 fn summary(path: &Path, record: &Record) -> String {
     let snapshot = &record.snapshot;
     let etcd = record.etcd.as_ref();

@@ -1,4 +1,4 @@
-//! `etcd-lifeboat backup-server`: takes verified backups of the node's etcd member on a schedule.
+//! Implements `etcd-lifeboat backup-server`, which takes verified backups on a schedule.
 
 use crate::cli::exit_code;
 use crate::cli::flags::node::NodeArgs;
@@ -34,8 +34,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 const DEFAULT_NUMBER: u64 = 3;
-/// A loopback address. The port is from a range of OpenShift's registry of host ports (29000 to 29999), below the ephemeral
-/// ports and the NodePorts of Kubernetes.
+/// The port is in a range from OpenShift's host port registry (29000 to 29999), below both the
+/// ephemeral ports and Kubernetes NodePorts.
 const LISTEN: &str = "127.0.0.1:29379";
 
 /// Take verified backups of this node's etcd on a schedule
@@ -78,10 +78,9 @@ pub(crate) struct Args {
     /// --type RetentionNumber on filesystems with reflinks (btrfs, XFS), otherwise 0]
     #[arg(long, value_name = "N", help_heading = "Retention", value_parser = clap::value_parser!(u64).range(..=MAX_PERIODS))]
     keep_hourly: Option<u64>,
-    /// Also keep the first backup of each day for N days. Set to 0 to disable. On filesystems
-    /// without reflinks (copy-on-write clones), the default is limited to what fits in 10% of the
-    /// disk. On those filesystems, setting --keep-hourly changes the default to 0 [default: 7 with
-    /// --type RetentionNumber]
+    /// Also keep the first backup of each day for N days. Set to 0 to disable. Defaults to 7 with
+    /// --type RetentionNumber. On filesystems without reflinks (copy-on-write clones), the default
+    /// is reduced to fit in 10% of the disk, or to 0 if --keep-hourly is set
     #[arg(long, value_name = "N", help_heading = "Retention", value_parser = clap::value_parser!(u64).range(..=MAX_PERIODS))]
     keep_daily: Option<u64>,
     /// Daily window for automatic defragmentation, such as 02:00-05:00. Uses the schedule's time
@@ -121,7 +120,6 @@ pub(crate) struct Args {
     log_format: LogFormat,
 }
 
-/// Runs until a signal.
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let checked = args.check();
     let (plan, node) = match checked {
@@ -177,7 +175,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         })
     });
     let ended = catch_unwind(serving);
-    // A run that waits for a hanging disk must not keep the process alive, also after a bug.
+    // A backup run blocked on a hung disk must not keep the process alive, even after a panic.
     runtime.shutdown_timeout(Duration::from_millis(200));
     ended.unwrap_or_else(|bug| resume_unwind(bug))
 }
@@ -189,7 +187,7 @@ impl Args {
             .config(&TimeZone::get(&self.timezone).unwrap_or(TimeZone::UTC))
     }
 
-    /// Checks the flags. The error names the wrong flag and a correct value.
+    /// Validates the flags. The error names the invalid flag and suggests a valid value.
     fn check(&self) -> Result<(Plan, NodeOptions), String> {
         #[cfg(feature = "kubernetes")]
         if let Some(name) = &self.follow_backup {

@@ -1,4 +1,4 @@
-//! `etcd-lifeboat completions`.
+//! Implements `etcd-lifeboat completions`.
 
 use crate::cli::exit_code;
 use crate::cli::output;

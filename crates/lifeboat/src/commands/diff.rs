@@ -1,4 +1,4 @@
-//! `etcd-lifeboat diff`.
+//! Implements `etcd-lifeboat diff`.
 
 use crate::cli::exit_code;
 use crate::cli::flags::moment::MomentArgs;
@@ -134,7 +134,6 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     Ok(exit_code::DONE)
 }
 
-/// The tables for people.
 pub(crate) fn tables(summary: &Summary) -> String {
     let mut text = output::table(
         ["", ""],

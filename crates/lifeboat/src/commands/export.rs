@@ -1,4 +1,4 @@
-//! `etcd-lifeboat export`, also as `kubectl lifeboat export`.
+//! Implements `etcd-lifeboat export` and `kubectl lifeboat export`.
 
 use crate::cli::exit_code;
 use crate::cli::flags::cluster::ClusterArgs;

@@ -1,4 +1,4 @@
-//! `etcd-lifeboat hold`.
+//! Implements `etcd-lifeboat hold`.
 
 use crate::cli::exit_code;
 use crate::cli::output;

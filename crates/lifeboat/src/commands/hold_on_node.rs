@@ -1,4 +1,4 @@
-//! `kubectl lifeboat hold`: `hold` on a node, through the API server.
+//! Implements `kubectl lifeboat hold`, which runs `hold` on a node through the API server.
 
 use crate::cli::exit_code;
 use crate::cli::flags::cluster::ClusterArgs;

@@ -1,4 +1,4 @@
-//! `etcd-lifeboat list`.
+//! Implements `etcd-lifeboat list`.
 
 use crate::cli::color::Painter;
 use crate::cli::exit_code;
@@ -32,7 +32,6 @@ pub(crate) struct Args {
     output: Format,
 }
 
-/// Which moments can be restored, as a line.
 fn reach_of(repository: &Repository) -> String {
     const SHOWN: usize = 3;
     let entries = repository.entries().map_err(RestoreError::from);
@@ -41,7 +40,7 @@ fn reach_of(repository: &Repository) -> String {
         Ok(spans) => spans,
         Err(problem) => return format!("Cannot determine the recovery window: {problem}\n"),
     };
-    // A single moment is that of a backup, which has a line of its own.
+    // A single-revision span is just a backup, which already has a row.
     spans.retain(|span| span.from.revision < span.to.revision);
     let newest = spans.iter().rev().take(SHOWN).map(|span| {
         let (from, to) = (span.from.at.strftime(TIME), span.to.at.strftime(TIME));
@@ -63,7 +62,7 @@ fn reach_of(repository: &Repository) -> String {
     }
 }
 
-/// How full each etcd was at its newest verified backup, as lines, and what to do.
+/// Formats each etcd's quota usage as of its most recent verified backup, and any warnings.
 fn space_of(status: &Status) -> (String, Vec<String>) {
     let (mut text, mut warnings) = (String::new(), Vec::new());
     for newest in status.newest_verified() {
@@ -79,7 +78,7 @@ fn space_of(status: &Status) -> (String, Vec<String>) {
     (text, warnings)
 }
 
-/// The former clusters of which backups are kept, as lines.
+/// Formats one line for each previous cluster that still has backups.
 fn former_clusters(repository: &Repository, entries: &[Entry]) -> String {
     let Ok(timeline) = Timeline::of(repository, entries) else {
         return String::new();
@@ -95,7 +94,6 @@ fn former_clusters(repository: &Repository, entries: &[Entry]) -> String {
     former.collect()
 }
 
-/// From when to when the change log reaches, as a line.
 fn change_log_of(repository: &Repository) -> String {
     match ChangeLog::of(repository).reach() {
         Ok(None) => String::new(),
@@ -148,7 +146,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
                 ],
                 status.entries.into_iter().map(|line| {
                     let name = match &line.etcd {
-                        // As its path below the directory of the backups.
+                        // Show the path relative to the backup directory.
                         Some(etcd) => format!("etcd-{etcd}/{}", line.name),
                         None => line.name,
                     };

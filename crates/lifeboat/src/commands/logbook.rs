@@ -1,4 +1,4 @@
-//! `etcd-lifeboat logbook`.
+//! Implements `etcd-lifeboat logbook`.
 
 use crate::cli::exit_code;
 use crate::cli::output::{self, Format};
@@ -64,7 +64,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     Ok(exit_code::DONE)
 }
 
-/// The lines that can be read. That of a day counts for the whole day.
+/// Returns the parsable entries from `since` on. A daily summary matches by date alone.
 fn lines(text: &[u8], since: Timestamp) -> String {
     let mut shown = String::new();
     for line in text.split(|byte| *byte == b'\n') {
@@ -121,7 +121,7 @@ fn growth(before: u64, now: u64) -> String {
     }
 }
 
-/// What a person should know of a day, apart from the numbers.
+/// Describes a day's events and failures.
 fn happened(day: &Day) -> Vec<String> {
     let mut all: Vec<String> = day.events.iter().map(told).collect();
     if day.more_events > 0 {
@@ -158,7 +158,7 @@ fn told(line: &Object) -> String {
             format!("etcd was reset or restored ({noticed})")
         }
         Ok(Event::Restore(restore)) => of_restore(&restore),
-        // Of a later version.
+        // The event was written by a newer version.
         _ => {
             let kind = line.get("kind").and_then(Value::as_str);
             kind.unwrap_or_default().into()

@@ -1,4 +1,4 @@
-//! `etcd-lifeboat man-pages`.
+//! Implements `etcd-lifeboat man-pages`.
 
 use crate::cli::exit_code;
 use anyhow::Context;
@@ -16,7 +16,7 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: Args, command: Command) -> anyhow::Result<u8> {
-    // The pages are the same on all architectures.
+    // Keep the pages identical across architectures.
     let command = command.long_version(None);
     clap_mangen::generate_to(command, &args.dir)
         .with_context(|| format!("cannot write man pages to {}", args.dir.display()))?;

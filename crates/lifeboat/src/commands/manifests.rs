@@ -1,4 +1,4 @@
-//! `etcd-lifeboat manifests`.
+//! Implements `etcd-lifeboat manifests`.
 
 use crate::cli::exit_code;
 use crate::cli::output;
@@ -22,7 +22,7 @@ pub(crate) struct Args {
     #[arg(long)]
     crds: bool,
     /// Generate manifests for OpenShift, including SecurityContextConstraints. Without --crds, the
-    /// operator runs in the openshift-etcd namespace, as in earlier versions
+    /// operator runs in the openshift-etcd namespace, as in earlier etcd-lifeboat releases
     #[arg(long)]
     openshift: bool,
     /// Generate manifests for MicroShift, including SecurityContextConstraints
@@ -32,7 +32,8 @@ pub(crate) struct Args {
     /// servers are scraped over TLS. Requires the Prometheus Operator CRDs
     #[arg(long)]
     monitoring: bool,
-    /// Base URL of the manual, used in each alert's runbook_url annotation [default: docs]
+    /// Base URL of the manual, used in each alert's runbook_url annotation [default: the relative
+    /// path "docs"]
     #[arg(long, value_name = "URL", requires = "monitoring", value_parser = parse_docs_url)]
     docs_url: Option<String>,
     /// Additional host directory to mount (can be repeated). Use this if the API server reads files

@@ -1,4 +1,4 @@
-//! One file for each subcommand: its flags, its help, and what it prints.
+//! Implements the subcommands. Each module defines a command's flags, help and output.
 
 pub(crate) mod backup;
 pub(crate) mod backup_server;

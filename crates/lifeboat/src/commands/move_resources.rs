@@ -1,4 +1,4 @@
-//! `kubectl lifeboat move-resources`.
+//! Implements `kubectl lifeboat move-resources`.
 
 use crate::cli::ask::{Consent, report_step};
 use crate::cli::exit_code;

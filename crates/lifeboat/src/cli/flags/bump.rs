@@ -1,4 +1,4 @@
-//! Flags for the revision at which a restored cluster begins.
+//! Defines the flags that set a restored cluster's starting revision.
 
 use restore::new_cluster::revision_bump::Bump;
 
@@ -17,10 +17,7 @@ pub(crate) struct BumpArgs {
     mark_compacted: bool,
 }
 
-/// Reads the flags.
-///
-/// # Errors
-/// They contradict each other, as `etcdutl` has it.
+/// Parses the flags, rejecting the same combinations as `etcdutl`.
 pub(crate) fn parse_bump(args: &BumpArgs) -> Result<Bump, String> {
     if let Some(revision) = args.bump_to_revision {
         return Ok(Bump::To(revision));

@@ -1,4 +1,4 @@
-//! kubectl's connection flags, and the connection that they select.
+//! Defines kubectl's connection flags and builds a client from them.
 
 use crate::cli::{duration, output};
 use kube::{Client, Config};
@@ -63,12 +63,12 @@ pub(crate) struct ClusterArgs {
     #[arg(long = "disable-compression", hide = true, num_args = 0..=1, require_equals = true)]
     _disable_compression: Option<Option<bool>>,
 
-    /// Kept, because a kubeconfig may be a pipe and a credential plugin should run only once.
+    /// Cached, because a kubeconfig may be a pipe and a credential plugin should run only once.
     #[arg(skip)]
     connection: OnceLock<Connection>,
 }
 
-/// Does not show the flags, which can contain secrets.
+/// Omits the flags, which can contain secrets.
 impl fmt::Debug for ClusterArgs {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter
@@ -82,7 +82,7 @@ fn parse_pair(text: &str) -> Result<(String, String), &'static str> {
     Ok((key.into(), value.into()))
 }
 
-/// As for kubectl, a number without a unit is in seconds.
+/// Parses a timeout. As in kubectl, a bare number means seconds.
 fn parse_timeout(text: &str) -> Result<Duration, String> {
     let seconds = text.parse().map(Duration::from_secs);
     seconds.or_else(|_| duration::parse(text))
@@ -95,18 +95,18 @@ impl ClusterArgs {
         Ok(cluster_client::with_time_limits(client, timeout))
     }
 
-    /// The client, and its server and namespace. The `Config` contains no credentials.
+    /// Returns the client and its `Config`, which has the server and namespace but no credentials.
     pub(crate) async fn config_and_client(&self) -> anyhow::Result<(Config, Client)> {
         let config = self.connection()?.settings().config.clone();
         Ok((config, self.client().await?))
     }
 
-    /// Which cluster that is, for a person who is about to change it.
+    /// Describes the target cluster to a user who is about to change it.
     pub(crate) async fn described(&self) -> String {
         let Ok(settings) = self.connection().map(Connection::settings) else {
             return "Target cluster: unknown".into();
         };
-        // These flags select another cluster than that of the context.
+        // `--cluster` and `--server` override the context's cluster.
         let is_of_context = self.cluster_name.is_none() && self.server.is_none();
         let context = settings.context.as_ref().filter(|_| is_of_context);
         let context = context.map_or_else(String::new, |context| format!(" (context {context})"));
@@ -123,7 +123,7 @@ impl ClusterArgs {
     }
 
     fn overrides(&self) -> Overrides {
-        // For kubectl, an empty value such as that of `--context "$UNSET"` is no value.
+        // kubectl treats an empty value, as in `--context "$UNSET"`, as unset.
         let text = |flag: &Option<String>| flag.clone().filter(|value| !value.is_empty());
         let path = |flag: &Option<String>| text(flag).map(PathBuf::from);
         Overrides {

@@ -1,4 +1,4 @@
-//! The flags for the connection to a member, and the environment variables of etcdctl for the same purpose.
+//! Defines the etcd connection flags, which also read etcdctl's environment variables.
 
 use etcd_client::{Connection, User};
 use std::path::PathBuf;
@@ -31,7 +31,7 @@ pub(crate) struct ConnectionArgs {
     user: UserArgs,
 }
 
-/// The user of etcd, where etcd asks for one.
+/// Flags for etcd authentication.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct UserArgs {
     /// User name for etcd authentication; the password can also be set in ETCDCTL_PASSWORD
@@ -45,7 +45,6 @@ pub(crate) struct UserArgs {
 }
 
 impl ConnectionArgs {
-    /// Makes the connection from flags and environment variables, or returns what is missing.
     pub(crate) fn to_connection(&self, endpoint: String) -> Result<Connection, String> {
         let user = self.user.to_user()?;
         if self.cert.is_some() != self.key.is_some() {
@@ -62,7 +61,6 @@ impl ConnectionArgs {
 }
 
 impl UserArgs {
-    /// The user with the password, or what is missing.
     pub(crate) fn to_user(&self) -> Result<Option<User>, String> {
         let Some(user) = &self.user else {
             return Ok(None);

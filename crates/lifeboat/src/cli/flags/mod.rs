@@ -1,4 +1,4 @@
-//! Flags that several commands have.
+//! Defines flags that several commands share.
 
 pub(crate) mod bump;
 #[cfg(feature = "kubernetes")]

@@ -1,4 +1,4 @@
-//! Flags for a later moment than that of a backup.
+//! Defines the point-in-time recovery flags.
 
 use jiff::Zoned;
 use policy::point_in_time::moment;
@@ -18,10 +18,7 @@ pub(crate) struct MomentArgs {
 }
 
 impl MomentArgs {
-    /// The moment that a person wants, if it is another one than that of the backup.
-    ///
-    /// # Errors
-    /// The text is not a time.
+    /// Returns the requested point in time, or `None` to use the backup as is.
     pub(crate) fn moment(&self) -> Result<Option<Wanted>, String> {
         match (&self.time, self.to_revision) {
             (Some(text), _) => time(text).map(|time| Some(Wanted::Time(time))),

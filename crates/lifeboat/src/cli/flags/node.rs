@@ -1,4 +1,4 @@
-//! The flags that describe the node and its etcd.
+//! Defines the flags that describe the node and its etcd.
 
 use crate::cli::flags::connection::ConnectionArgs;
 use backup::node::{NodeOptions, NodeProblem, NodeRuns};
@@ -85,17 +85,15 @@ impl NodeArgs {
         self.options().map(|_| ())
     }
 
-    /// The platform that runs etcd.
     pub(crate) fn platform(&self) -> Result<Platform, NodeProblem> {
         self.options()?.platform()
     }
 
-    /// What to back up on this node.
+    /// Returns the backup run settings for each etcd instance on this node.
     pub(crate) fn runs(&self, origin: &str, trigger: Trigger) -> Result<NodeRuns, NodeProblem> {
         self.options()?.runs(origin, trigger)
     }
 
-    /// The root directory of the node.
     #[cfg_attr(not(feature = "kubernetes"), allow(dead_code))]
     pub(crate) fn host_root(&self) -> &Path {
         &self.host_root

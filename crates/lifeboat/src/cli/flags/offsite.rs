@@ -1,4 +1,4 @@
-//! The flags of a server that copies backups off the node.
+//! Defines the backup server's flags for off-site uploads.
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use jiff::tz::TimeZone;
@@ -49,7 +49,7 @@ pub(crate) struct OffsiteArgs {
 }
 
 impl OffsiteArgs {
-    /// Checks the flags. The error names the wrong one.
+    /// Validates the flags and builds the upload configuration.
     pub(crate) fn config(&self, zone: &TimeZone) -> Result<UploadConfig, String> {
         let Some(place) = &self.offsite else {
             return Ok(UploadConfig::Disabled);

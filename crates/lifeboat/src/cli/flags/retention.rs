@@ -1,12 +1,10 @@
-//! The flags of the retention policy, also as upstream spells them.
+//! Defines the retention flags, with upstream's spellings as aliases.
 
 use clap::ValueEnum;
 use policy::retention::rules::Policy;
 use text::shell::ShellCommand;
 
-/// Number of backups to keep if `RetentionNumber` has no number.
 pub(crate) const DEFAULT_NUMBER: u64 = 15;
-/// Size in GiB if `RetentionSize` has no size.
 const DEFAULT_SIZE_GIB: u64 = 10;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -34,7 +32,7 @@ pub(crate) struct RetentionArgs {
 }
 
 impl RetentionArgs {
-    /// Makes the policy, or returns an error if the flags contradict each other.
+    /// Builds the policy. Fails if a limit does not apply to the policy type.
     pub(crate) fn policy(&self, kind: Type, default_number: u64) -> Result<Policy, String> {
         let misplaced = |flag: &str, kind: &str| {
             Err(format!(

@@ -1,4 +1,4 @@
-//! The flags of the metrics with TLS. They have the names that kube-rbac-proxy and Kubernetes' own programs use.
+//! Defines the flags for serving metrics over TLS, named as in kube-rbac-proxy and Kubernetes.
 
 use server::{CertificateFiles, SecureListener};
 use std::net::SocketAddr;
@@ -38,7 +38,7 @@ impl SecureMetricsArgs {
     }
 }
 
-/// An address of IPv4 can also have brackets, so that `[$(POD_IP)]:9079` is right in every cluster.
+/// Accepts brackets around IPv4 addresses too, so that `[$(POD_IP)]:9079` works in any cluster.
 fn address(text: &str) -> Result<SocketAddr, String> {
     let without = text.replace(['[', ']'], "");
     text.parse()

@@ -1,4 +1,4 @@
-//! `etcd-lifeboat cluster-restore`.
+//! Implements `etcd-lifeboat cluster-restore`.
 
 pub(crate) mod terminal;
 
@@ -77,9 +77,9 @@ pub(crate) struct Args {
     /// from this node's pre-restore data and discards all changes made since the restore
     #[arg(long)]
     force: bool,
-    /// Members to proceed without (comma-separated). Each must be permanently gone or fenced with
-    /// --stand-down. With --rollback, list the unreachable members that you know have not been
-    /// restored
+    /// Members to exclude from the restore (comma-separated). Each must be permanently gone or
+    /// fenced with --stand-down. With --rollback, list the unreachable members that you know have
+    /// not been restored
     #[arg(long, value_name = "NAME[,…]", value_delimiter = ',')]
     without: Vec<String>,
     /// Members to restore together, in etcd's --initial-cluster format. Run the restore on every
@@ -135,7 +135,7 @@ pub(crate) struct Args {
     source: SourceArgs,
 }
 
-/// The diagnosis. Scripts depend on its JSON.
+/// The JSON output of a diagnosis. Scripts depend on this format.
 #[derive(Serialize)]
 struct Diagnosis<'f> {
     node: &'f str,
@@ -150,7 +150,6 @@ impl Args {
         self.backup.is_some() || self.newest || self.from_this_disk
     }
 
-    /// Whether more than a diagnosis is wanted.
     fn has_action(&self) -> bool {
         self.is_restore()
             || self.stand_down
@@ -160,7 +159,7 @@ impl Args {
             || self.rollback
     }
 
-    /// Flags that the chosen action does not have. It would ignore them.
+    /// Returns an error message if a flag would be ignored by the chosen action.
     fn misplaced_flag(&self) -> Option<&'static str> {
         let is_restore = self.is_restore();
         if !self.without.is_empty() && self.rollback && self.force {
@@ -203,7 +202,7 @@ impl Args {
 }
 
 impl Args {
-    /// The members that begin together, or what is wrong with the flags. `random` names the restore on its first node.
+    /// Parses the multi-node restore flags. The first node uses `random` as the restore ID.
     fn together(&self, random: RestoreId) -> Result<Option<Together>, String> {
         let Some(members) = &self.members else {
             return Ok(None);

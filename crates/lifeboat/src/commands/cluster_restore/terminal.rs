@@ -1,4 +1,4 @@
-//! What `cluster-restore` and `space` show and ask at a terminal.
+//! Implements the terminal output and prompts of `cluster-restore` and `space`.
 
 use crate::cli::ask::{Consent, choose, report_step};
 use crate::cli::output::{self, one_line, table};
@@ -8,12 +8,11 @@ use kubernetes_objects::{Concern, VolumeAttachment};
 use recovery::{Console, NotConfirmed, Shown};
 use restore::options::ranking::{RecoveryOption, best};
 
-/// How many volumes are named.
 const MAX_ATTACHMENTS: usize = 20;
 
 pub(crate) struct Terminal {
     pub(crate) consent: Consent,
-    /// Where plans and results go. If a script reads standard output, they go elsewhere.
+    /// Prints plans and results. Lets a command keep standard output free for scripts.
     pub(crate) print: fn(&str),
 }
 
@@ -48,7 +47,7 @@ impl Console for Terminal {
     }
 }
 
-/// The recovery options, followed by an empty line. Empty if there are none.
+/// Formats the recovery options and a blank line, or nothing if there are none.
 pub(crate) fn options_table(all: &[RecoveryOption]) -> String {
     if all.is_empty() {
         return String::new();

@@ -1,4 +1,4 @@
-//! `etcd-lifeboat get`: objects as they were.
+//! Implements `etcd-lifeboat get`, which shows objects at a point in time.
 
 use super::print::{self, ShowArgs};
 use super::which::{DEFAULT_NAMESPACE, PlaceArgs, WhenArgs, WhichArgs};

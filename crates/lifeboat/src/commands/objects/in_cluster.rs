@@ -1,4 +1,4 @@
-//! `kubectl lifeboat get`, `history`, `diff`, `top` and `upgrade-check`.
+//! Implements `kubectl lifeboat get`, `history`, `diff`, `top` and `upgrade-check`.
 
 use super::log::LogArgs;
 use super::log_table::{self, LogFormat};
@@ -139,7 +139,7 @@ fn get_query(
     })
 }
 
-/// The command that shows objects on a node.
+/// Builds the command that gets objects on a node.
 pub(crate) fn get_command(
     which: &WhichArgs,
     when: &WhenArgs,
@@ -148,7 +148,7 @@ pub(crate) fn get_command(
     Ok(command::get(&get_query(which, when, default_namespace)?))
 }
 
-/// The command that shows all known changes of objects on a node.
+/// Builds the command that lists all known changes to objects on a node.
 pub(crate) fn log_command(which: &WhichArgs) -> Vec<String> {
     command::log(&LogQuery {
         objects: which.objects(""),
@@ -161,7 +161,7 @@ pub(crate) fn log_command(which: &WhichArgs) -> Vec<String> {
 }
 
 impl NodesArgs {
-    /// The client, and the namespace of its context.
+    /// Returns a client and the context's namespace.
     pub(crate) async fn connect(&self) -> anyhow::Result<(Client, String)> {
         let (config, client) = self.cluster.config_and_client().await?;
         Ok((client, config.default_namespace))
@@ -184,7 +184,7 @@ impl NodesArgs {
         Ok(self.servers(client).ask(command).await?)
     }
 
-    /// The cluster's history, and the namespace of the context.
+    /// Returns the cluster's history and the context's namespace.
     fn history<'r>(&self, runtime: &'r Runtime) -> anyhow::Result<(RemoteHistory<'r>, String)> {
         let (client, namespace) = runtime.block_on(self.connect())?;
         let servers = self.servers(&client);
@@ -200,7 +200,7 @@ pub(crate) fn get(args: GetArgs) -> anyhow::Result<u8> {
 }
 
 pub(crate) fn log(args: LogInClusterArgs) -> anyhow::Result<u8> {
-    // An invalid time is reported before connecting, which provides the default namespace.
+    // Report an invalid time before connecting. The default namespace is filled in afterward.
     let mut query = args.how.query(args.which.objects(""))?;
     let runtime = runtime()?;
     let (history, namespace) = args.nodes.history(&runtime)?;

@@ -1,4 +1,4 @@
-//! `etcd-lifeboat log`: who has changed objects, and when.
+//! Implements `etcd-lifeboat history`, which shows who changed objects and when.
 
 use super::log_table::{self, LogFormat};
 use super::which::{DEFAULT_NAMESPACE, PlaceArgs, WhichArgs, parse_time};

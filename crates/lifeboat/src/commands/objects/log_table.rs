@@ -1,4 +1,4 @@
-//! Shows changes to a person or a script.
+//! Prints object changes as a table, a patch or JSON.
 
 use super::print::stream;
 use crate::cli::exit_code;
@@ -16,15 +16,15 @@ pub(crate) enum LogFormat {
     Table,
     /// Machine-readable JSON
     Json,
-    /// What `kubectl lifeboat` reads from a node.
+    /// The format in which `kubectl lifeboat` reads results from a node.
     #[value(hide = true)]
     Lines,
 }
 
-/// A longer value is cut in a table.
+/// Longer table cells are truncated.
 const MAX_SHOWN: usize = 200;
 const MAX_REASONS: usize = 5;
-/// Rows of a table are printed together, so that their columns have one width.
+/// Rows are printed in batches of this size so that their columns align.
 const MAX_ROWS: usize = 2000;
 
 /// Prints the changes that a query finds, and returns the exit code.
@@ -38,13 +38,13 @@ pub(super) fn print<E: Into<anyhow::Error>>(
     Ok(printer.finish())
 }
 
-/// Prints lines as they come, because all changes of a large cluster do not fit in memory.
+/// Prints results as they arrive, because a large cluster's changes do not fit in memory.
 struct LogPrinter {
     format: LogFormat,
     with_values: bool,
     has_printed: bool,
     rows: Vec<[String; 4]>,
-    /// Why changes are unreadable. There are few reasons, such as a key that is missing.
+    /// The few distinct reasons why changes are unreadable, such as a missing key.
     reasons: BTreeSet<String>,
     reach: String,
 }
@@ -99,7 +99,7 @@ impl LogPrinter {
         self.has_printed = true;
     }
 
-    /// Prints the rest, and returns the exit code.
+    /// Flushes the remaining output and returns the exit code.
     fn finish(mut self) -> u8 {
         match self.format {
             LogFormat::Json if self.has_printed => output::print("\n]\n"),
@@ -132,7 +132,7 @@ fn time_of(event: &Event) -> String {
     }
 }
 
-/// The display text of [`Event::what`], whose values are part of the JSON and `lines` formats.
+/// Returns display text for [`Event::what`], whose values are part of the JSON and `lines` formats.
 fn what_of(event: &Event) -> &str {
     match event.what.as_str() {
         "changed, and is unreadable" => "changed (unreadable)",
@@ -183,7 +183,6 @@ fn row(line: &Line) -> Option<[String; 4]> {
     }
 }
 
-/// Why what follows has nothing to do with what was before.
 fn other_life(ended: &str) -> String {
     format!(
         "etcd was reset or restored (earlier history: {})",
@@ -191,7 +190,7 @@ fn other_life(ended: &str) -> String {
     )
 }
 
-/// From when to when changes are known.
+/// Formats the footer that states which time range is covered.
 fn reach(line: &Line) -> String {
     match line {
         Line::Reach {
@@ -203,8 +202,8 @@ fn reach(line: &Line) -> String {
             match left_out {
                 0 => format!("Showing all changes from {since} to {until}\n"),
                 more => format!(
-                    "Showing the most recent changes up to {until} ({more} more not shown). To \
-                     see older changes, back to {since}, increase --limit\n"
+                    "Showing the most recent changes up to {until} ({more} more not shown). \
+                     Increase --limit to see changes as far back as {since}\n"
                 ),
             }
         }
@@ -241,7 +240,7 @@ fn with_all_values(line: &Line) -> String {
     text
 }
 
-/// A value, each line of it with the sign before it.
+/// Formats a value with `sign` before each line.
 fn shown(sign: &str, value: Option<&Value>) -> String {
     let text = match value {
         None => return String::new(),

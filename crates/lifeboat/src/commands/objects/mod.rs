@@ -1,5 +1,5 @@
-//! The commands that show Kubernetes objects as they were. The crate `queries` finds the results,
-//! and these modules parse the flags and print tables, YAML and JSON.
+//! Implements the commands that show past states of Kubernetes objects. The `queries` crate finds
+//! the results; these modules parse flags and print tables, YAML and JSON.
 
 pub(crate) mod get;
 #[cfg(feature = "kubernetes")]

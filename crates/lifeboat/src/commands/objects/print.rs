@@ -1,4 +1,4 @@
-//! Shows objects to a person or a script, in the formats of `kubectl get -o`.
+//! Prints objects in the formats of `kubectl get -o`.
 
 use crate::cli::exit_code;
 use crate::cli::output;
@@ -24,7 +24,7 @@ use std::sync::Arc;
 use text::escape::printable;
 use text::time::local;
 
-/// How objects are shown.
+/// Flags that control how objects are printed.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct ShowArgs {
     /// Output format. Also accepts `jsonpath=TEMPLATE`, as in `kubectl get`
@@ -46,7 +46,7 @@ pub(crate) enum ObjectFormat {
     Json,
     /// Kinds and names only
     Name,
-    /// What `kubectl lifeboat` reads from a node.
+    /// The format in which `kubectl lifeboat` reads results from a node.
     #[value(hide = true)]
     Lines,
     #[cfg(feature = "kubernetes")]
@@ -54,7 +54,7 @@ pub(crate) enum ObjectFormat {
     Jsonpath(Template),
 }
 
-/// Reads a format that can have a template.
+/// Parses an output format, including `jsonpath=TEMPLATE`.
 #[derive(Clone)]
 struct FormatParser;
 
@@ -88,22 +88,22 @@ impl TypedValueParser for FormatParser {
     }
 }
 
-/// A template needs all objects at once.
+/// Limits memory use, because a template needs all objects at once.
 #[cfg(feature = "kubernetes")]
 const MAX_TEMPLATE_BYTES: usize = 256 << 20;
 
-/// Rows of a table are printed together, so that their columns have one width.
+/// Rows are printed in batches of this size so that their columns align.
 const ROWS: usize = 500;
 
-/// Prints what is found, as it comes.
+/// Prints objects as they arrive.
 struct Printer {
     format: ObjectFormat,
     is_clean: bool,
-    /// Whether the person named one object, which then is no list.
+    /// Set if the user named a single object, which is not wrapped in a list.
     is_one: bool,
     at: Option<Timestamp>,
     rows: Vec<[String; 6]>,
-    /// For a template.
+    /// Objects buffered for a JSONPath template.
     #[cfg(feature = "kubernetes")]
     items: Vec<Value>,
     #[cfg(feature = "kubernetes")]
@@ -117,7 +117,7 @@ fn text<'v>(object: &'v Value, pointer: &str) -> &'v str {
     value.and_then(Value::as_str).unwrap_or_default()
 }
 
-/// `deployment.apps/web`, as kubectl names objects.
+/// Returns the name in kubectl's form, such as `deployment.apps/web`.
 fn full_name(object: &Value) -> String {
     let group = text(object, "/apiVersion").split_once('/');
     let group = group.map_or_else(String::new, |(group, _)| format!(".{group}"));
@@ -125,7 +125,7 @@ fn full_name(object: &Value) -> String {
     format!("{kind}{group}/{}", text(object, "/metadata/name"))
 }
 
-/// Such as `5d` or `3h20m`: at most two units.
+/// Formats an age with at most two units, such as `5d` or `3h20m`.
 fn age(from: Timestamp, to: Timestamp) -> String {
     let span = to.since((Unit::Hour, from)).unwrap_or_default();
     let round = SpanRound::new().largest(Unit::Day).days_are_24_hours();
@@ -143,7 +143,7 @@ fn age(from: Timestamp, to: Timestamp) -> String {
     }
 }
 
-/// Prints the warnings of a query to standard error.
+/// Returns a handler that prints query warnings to standard error.
 pub(crate) fn warnings() -> OnWarning {
     Arc::new(|warning| output::note(&warning.to_string()))
 }
@@ -251,7 +251,7 @@ impl Printer {
                 self.exit_code = exit_code::FAILED;
                 output::error(&incomplete(&of));
             }
-            // Those of `log` and `top`.
+            // Only other queries produce these.
             Line::Event(_)
             | Line::Gap { .. }
             | Line::Reach { .. }
@@ -339,7 +339,7 @@ impl Printer {
         write(&output::table(header.into_iter().take(columns), rows))
     }
 
-    /// Prints the rest. Returns the exit code.
+    /// Flushes the remaining output and returns the exit code.
     fn finish(mut self) -> anyhow::Result<u8> {
         match &self.format {
             #[cfg(feature = "kubernetes")]
@@ -380,7 +380,8 @@ impl Printer {
     }
 }
 
-/// What is written to a file must stay as it is. A terminal could take it for commands.
+/// Escapes control characters for a terminal, which would interpret them. Redirected output must
+/// remain unchanged.
 pub(crate) fn for_reader(text: String) -> String {
     match std::io::stdout().is_terminal() {
         true => printable(&text),
@@ -393,7 +394,7 @@ pub(crate) fn yaml(object: &Value) -> anyhow::Result<String> {
     Ok(yaml.trim_end().to_string() + "\n")
 }
 
-/// An entry of a list.
+/// Indents a YAML document as a list item.
 fn as_item(yaml: &str) -> String {
     let mut item = String::with_capacity(yaml.len() + yaml.len() / 8);
     for (number, line) in yaml.lines().enumerate() {
@@ -408,7 +409,7 @@ fn as_item(yaml: &str) -> String {
     item
 }
 
-/// A reader that has seen enough ends the command.
+/// Writes to standard output. Returns `Break` if the reader has closed the pipe.
 fn write(text: &str) -> anyhow::Result<ControlFlow<()>> {
     match std::io::stdout().lock().write_all(text.as_bytes()) {
         Ok(()) => Ok(ControlFlow::Continue(())),

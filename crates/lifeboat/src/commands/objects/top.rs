@@ -1,4 +1,4 @@
-//! `etcd-lifeboat top`: what fills etcd, and who writes it.
+//! Implements `etcd-lifeboat top`, which shows what uses space in etcd and who writes it.
 
 use super::log_table::LogFormat;
 use super::which::PrefixArgs;
@@ -14,7 +14,6 @@ use repository::directory::{DEFAULT_ROOT, Repository};
 use std::path::PathBuf;
 use text::time::local;
 
-/// Rows of the table.
 const SHOWN: usize = 30;
 
 /// Show which resources use the most space in etcd and who writes them
@@ -63,7 +62,7 @@ pub(crate) fn read(repository: Repository, prefix: &PrefixArgs) -> anyhow::Resul
 fn table(top: &Top) -> String {
     let or_dash =
         |text: &Option<String>| text.as_deref().map_or_else(|| "-".into(), output::one_line);
-    // Most clusters have an etcd of their own.
+    // Most clusters do not share their etcd, so the prefix column is usually omitted.
     let has_prefixes = top.all.iter().any(|used| used.etcd_prefix.is_some());
     let skipped = usize::from(!has_prefixes);
     let rows = top.all.iter().take(SHOWN).map(|used| {

@@ -1,4 +1,4 @@
-//! `etcd-lifeboat upgrade-check`: what in a cluster breaks its next upgrade.
+//! Implements `etcd-lifeboat upgrade-check`, which finds blockers for the next upgrade.
 
 use super::print::warnings;
 use super::upgrade_text;
@@ -18,7 +18,7 @@ pub(crate) enum UpgradeFormat {
     Text,
     /// Machine-readable JSON
     Json,
-    /// What `kubectl lifeboat` reads from a node.
+    /// The format in which `kubectl lifeboat` reads results from a node.
     #[value(hide = true)]
     Lines,
 }
@@ -58,7 +58,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     print(history.upgrade_check(args.to.to)?, args.output)
 }
 
-/// What breaks the next upgrade, by the backups of this node.
+/// Checks the next upgrade against this node's backups.
 pub(crate) fn of_node(backup_path: &Path) -> anyhow::Result<Answer> {
     let repository = Repository::open_own(backup_path)?;
     let history = LocalHistory::from_directory(repository, LocalOptions::default(), warnings());
