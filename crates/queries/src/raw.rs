@@ -75,7 +75,7 @@ impl KeyState {
         }
     }
 
-    /// Passes the keys in order. Returns a warning if the state is not known for certain.
+    /// Visits the keys in order. Returns a warning if the state is uncertain.
     pub fn each<E: From<QueryError>>(
         &self,
         keys: &KeyRange,
@@ -104,8 +104,8 @@ impl KeyState {
 /// A key with its old and new values. A value is `None` if the key did not exist.
 pub type KeyDifference = (Vec<u8>, [Option<Vec<u8>>; 2]);
 
-/// Passes the keys whose values differ between two points in time. Returns descriptions of the two
-/// states, and a warning for each that is not known for certain.
+/// Visits the keys whose values differ between two points in time. Returns descriptions of the two
+/// states, and a warning for each uncertain one.
 pub fn diff(
     root: &Path,
     keys: &KeyRange,

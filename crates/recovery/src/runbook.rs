@@ -10,10 +10,10 @@ use text::escape::one_line;
 use text::instruction::Instruction;
 use text::shell::ShellCommand;
 
-/// A line that a person fills in.
+/// A blank for the reader to fill in.
 const BLANK: &str = "………………………………………………";
 
-/// Writes the document.
+/// Renders the runbook as Markdown.
 pub fn markdown(facts: &RunbookFacts, cluster: &str, now: Timestamp) -> String {
     let mut text = format!(
         "# etcd disaster recovery runbook for {}\n\nGenerated {} UTC by etcd-lifeboat {}. \
@@ -71,7 +71,7 @@ fn cases_of(facts: &RunbookFacts) -> Vec<Case> {
     cases(facts.platform, minor.unwrap_or_default(), &nodes)
 }
 
-/// The API server takes only such names. Others would be read as something else in a command.
+/// Replaces an invalid node name with a placeholder, because a shell could misinterpret it.
 fn name(name: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '.');
     match name.chars().all(is_plain) {
@@ -148,7 +148,7 @@ fn fenced(commands: &[String], indent: &str) -> String {
     format!("{indent}```sh\n{lines}{indent}```\n")
 }
 
-/// Text of a cluster, without a meaning in Markdown. Anyone who can register a node can choose it.
+/// Escapes and truncates text from the cluster, which anyone who can register a node controls.
 fn plain(text: &str) -> String {
     const MAX_CHARS: usize = 200;
     let mut plain = String::new();
@@ -171,7 +171,7 @@ table{border-collapse:collapse;width:100%}
 th,td{border:1px solid #999;padding:.3em .5em;text-align:left;overflow-wrap:anywhere}
 @media print{body{margin:0;font-size:9pt}pre{border:1px solid #999;background:none}}";
 
-/// Turns the Markdown of the document into HTML. HTML in it stays text: names in a cluster are anyone's.
+/// Converts the runbook to HTML. Embedded HTML is escaped, because cluster names are untrusted.
 pub fn html(markdown: &str) -> String {
     let options = Options::ENABLE_TABLES;
     let events = Parser::new_ext(markdown, options).map(|event| match event {

@@ -43,37 +43,37 @@ impl Status {
     }
 }
 
-/// A line of the list. Scripts depend on its JSON.
+/// A row in the output of `list`. Scripts depend on its JSON form.
 #[derive(Serialize)]
 pub struct EntryStatus {
     pub name: String,
-    /// The etcd, if it is not the one with all objects of Kubernetes.
+    /// The etcd instance, or `None` for the main one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub etcd: Option<String>,
     pub origin: Option<String>,
     pub kind: &'static str,
-    /// Whether the backup was made in this directory.
+    /// Whether the backup was taken in this directory.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub provenance: Option<Provenance>,
     pub time: Option<Timestamp>,
     pub revision: Option<i64>,
     pub size_bytes: Option<u64>,
     pub written_bytes: Option<u64>,
-    /// What its removal would free. What it shares with others is not in it.
+    /// The space that deleting the backup would free, excluding data shared with other backups.
     pub own_disk_bytes: Option<u64>,
     pub verified: Vec<Level>,
-    /// How full etcd was. Missing in older backups.
+    /// etcd's space usage at backup time. Missing in older backups.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub space: Option<SpaceRecord>,
     /// Whether the backup is protected from automatic removal.
     pub held: bool,
-    /// Why the backup is unreadable, or what the disk has damaged, or what is missing from it.
+    /// The reason that the backup is unreadable, corrupt, incomplete or not restorable.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
     /// Whether a restore would refuse the backup although it is intact.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub not_restorable: bool,
-    /// What the problem is about, for people.
+    /// The text that precedes the backup's name and `problem` in a message.
     #[serde(skip)]
     pub what: &'static str,
 }
@@ -123,7 +123,7 @@ impl EntryStatus {
     }
 }
 
-/// The entries of a repository, and the disk space that they use together.
+/// Returns a repository's entries and their total disk usage.
 fn read_entries(
     repository: &Repository,
     etcd: Option<&str>,

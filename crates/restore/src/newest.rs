@@ -21,8 +21,8 @@ pub struct Newest {
     pub is_database: bool,
 }
 
-/// `latest` is the backup whose history counts, and `replaced` are the data and WAL directories of
-/// the member that is replaced.
+/// Lists the recovery options. `latest` is the backup that determines the incarnation, and
+/// `replaced` holds the data and WAL directories of the member being replaced.
 pub fn options(
     root: &Path,
     latest: Option<&Path>,
@@ -45,9 +45,6 @@ pub fn options(
 }
 
 /// Resolves the best of the `options` to its source. Returns `None` if none is usable.
-///
-/// # Errors
-/// The replaced member's data directory cannot be read.
 pub fn select(
     options: &RecoveryOptions,
     root: &Path,

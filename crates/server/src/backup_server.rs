@@ -133,7 +133,7 @@ pub async fn run(options: Options, stop: Stop) {
 
 impl Options {
     fn is_in_pod(&self) -> bool {
-        // The kubelet may start a static pod before it knows the service of the API server.
+        // The kubelet may start a static pod before it knows the API server's Service.
         #[cfg(feature = "kubernetes")]
         if self.follow_backup.is_some() {
             return true;
@@ -141,7 +141,8 @@ impl Options {
         std::env::var_os("KUBERNETES_SERVICE_HOST").is_some()
     }
 
-    /// Follows the `OffsiteTarget`. In a static pod, that begins when there is a client.
+    /// Starts watching the `OffsiteTarget`. A static pod has no client yet, so there it returns a
+    /// callback that starts the watch later.
     #[cfg(all(feature = "kubernetes", feature = "offsite"))]
     fn follow_target(
         &self,

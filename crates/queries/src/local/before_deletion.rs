@@ -8,7 +8,7 @@ use kubernetes_objects::selection::{ALL, VOLUMES, named};
 use kubernetes_objects::stored;
 use repository::directory::Repository;
 
-/// Controllers delete these all the time. Among all objects, their deletions say nothing about a person.
+/// Controllers delete these routinely, so their deletions are ignored when `all` is selected.
 const OFTEN_DELETED: &[&str] = &[
     "events",
     "leases",
@@ -21,10 +21,11 @@ const OFTEN_DELETED: &[&str] = &[
     "persistentvolumes",
 ];
 
-/// The moment before a mistake.
+/// A point in time resolved from a query.
 pub(super) struct Before {
     pub(super) when: When,
-    /// Whether several objects were deleted by themselves, one after another. Each can have changed between the first deletion and its own.
+    /// Whether several objects were deleted individually. Each may have changed between the first
+    /// deletion and its own.
     pub(super) is_one_by_one: bool,
 }
 
@@ -44,7 +45,7 @@ pub(super) fn before_deletion(
 ) -> Result<Before> {
     let changes = Changes::of(repository)?;
     let all = named(&objects.what).map_err(QueryError::InvalidSelector)?;
-    // `put-back` asks for them beside all others.
+    // `kubectl lifeboat restore` always adds volumes to the selection, so ignore them here.
     let is_alone = all.iter().all(|one| one.kind == VOLUMES);
     let all = all.into_iter();
     let all = all.filter(|one| is_alone || one.kind != VOLUMES || one.name.is_some());
@@ -66,7 +67,7 @@ pub(super) fn before_deletion(
         what,
         ..objects.clone()
     };
-    // One that was made again since says nothing about a later mistake.
+    // A namespace that has been recreated must not hide a later deletion inside it.
     let mut of_one = None;
     if let [name] = names.as_slice() {
         let keys = source.selection(&of(vec![name.clone()]), When::Newest)?;
@@ -88,7 +89,7 @@ pub(super) fn before_deletion(
         let Some(object) = selection.selects(key) else {
             return Counts::No;
         };
-        // There are many of these, and reading an object takes time.
+        // Skip these before decoding, because they are numerous and decoding is slow.
         if is_all && OFTEN_DELETED.contains(&object.resource.as_str()) {
             return Counts::No;
         }
@@ -98,10 +99,10 @@ pub(super) fn before_deletion(
             Some(!owners.as_array()?.is_empty())
         };
         let has_labels = objects.selector.as_ref().is_none_or(|selector| {
-            // What cannot be read here can have them.
+            // An unreadable object might match.
             last.as_ref().is_none_or(|last| selector.selects(last))
         });
-        // Helm deletes old releases, and its hooks when they have succeeded.
+        // Helm routinely deletes old releases and successful hooks.
         let is_of_helm = || {
             let hook = last
                 .as_ref()?
@@ -117,7 +118,7 @@ pub(super) fn before_deletion(
     let last = changes.before_last_deletions(&selection.prefixes(), &selects, false)?;
     let before_namespace = of_one.map(|one| one.before);
     let newer = match (last, of_one.map(|one| one.ended)) {
-        // What was deleted before the namespace was gone, or with it, is not a later mistake.
+        // Deletions up to the end of the namespace's deletion count as part of it.
         (
             Some(When::Logged { life, revision }),
             Some(When::Logged {
@@ -133,7 +134,7 @@ pub(super) fn before_deletion(
             is_one_by_one: newer == last,
         });
     }
-    // They exist again, because the namespace came back.
+    // The objects may exist again because their namespace was restored.
     if let Some(namespace) = objects.namespace.clone() {
         let namespace =
             source.selection(&of(vec![format!("namespace/{namespace}")]), When::Newest)?;
@@ -143,7 +144,7 @@ pub(super) fn before_deletion(
             }
         }
     }
-    // All of them were made again.
+    // Fall back to deletions of objects that have since been recreated.
     if let Some(when) = changes.before_last_deletions(&selection.prefixes(), &selects, true)? {
         return Ok(when.into());
     }

@@ -5,8 +5,8 @@ use jiff::Timestamp;
 use repository::change_log::{ANSWER_WITHIN, ChangeLog, Newest};
 use repository::directory::Repository;
 
-/// Brings the change log up to date, unless it already reaches `until`, which is `None` for the newest
-/// state. If the server cannot do that, reports a warning and returns it.
+/// Brings the change log up to date unless it already reaches `until` (`None` means now). If the
+/// server cannot do that, reports a warning and returns it.
 pub(crate) fn catch_up(
     repository: &Repository,
     until: Option<Timestamp>,

@@ -7,11 +7,11 @@ use policy::quota::usage::days_until;
 use repository::directory::{Entry, Repository, RepositoryError};
 
 const DAY_S: u128 = 24 * 3600;
-/// In a shorter time, the size says nothing: a database grows in steps.
+/// A database grows in steps, so a shorter period gives no meaningful growth rate.
 const SHORTEST: SignedDuration = SignedDuration::from_hours(12);
 
 impl Fill {
-    /// By the backups of this node.
+    /// Computes the usage from this node's verified backups.
     pub(super) fn of(repository: &Repository) -> Result<Option<Self>, RepositoryError> {
         let entries = repository.entries_local_first()?;
         let records = entries.iter().filter_map(Entry::record);
@@ -26,7 +26,6 @@ impl Fill {
         Ok(Some(Fill::by(size(newest), of_cluster.map(size), space)))
     }
 
-    /// By the sizes that the database had at several times.
     fn by(
         (now, bytes): (Timestamp, u64),
         before: impl Iterator<Item = (Timestamp, u64)>,
@@ -58,7 +57,7 @@ impl Fill {
         }
     }
 
-    /// How much more fits, before the database counts as full. `None` without a quota.
+    /// Returns the space left until live data reaches 90% of the quota, if there is one.
     pub fn room_bytes(&self) -> Option<u64> {
         let live = self.space.as_ref().map(|space| space.defragmented_bytes);
         let most = self.quota_bytes? / 10 * 9;
@@ -98,7 +97,7 @@ mod tests {
             writer: None,
         };
         assert_eq!(growth(&before, Some(forecast)), Some((10 * MIB, Some(2))));
-        // It was defragmented, or is new.
+        // The database was defragmented, or is too new to have a growth rate.
         assert_eq!(growth(&[(ago(24), 300 * MIB)], None), Some((0, None)));
         assert_eq!(growth(&before[..1], None), None);
     }

@@ -14,23 +14,23 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 const MAX_FILE_BYTES: u64 = 1 << 20;
-/// Archives differ only if a file of the control plane has changed.
+/// Limits the distinct archives searched. They differ only when a control-plane file changes.
 const MAX_ARCHIVES: usize = 100;
-/// Each takes some milliseconds, unless somebody has put large files there.
+/// Limits the total search time. An archive takes milliseconds unless it contains large files.
 const MAX_TIME: Duration = Duration::from_secs(30);
-/// Its keys never leave it.
+/// The provider whose keys are never available locally.
 const KMS: &str = "kms";
 
-/// The archives that were not read yet.
+/// The control-plane archives that have not been searched for keys yet.
 pub(super) struct Archives {
-    /// The backups that have them.
+    /// The backups that contain the archives.
     left: VecDeque<PathBuf>,
     read: usize,
     took: Duration,
 }
 
 impl Archives {
-    /// Those of a node, the newest one first. Of archives with the same content only one.
+    /// Queues a node's distinct archives, newest first.
     pub(super) fn of(repository: &Repository) -> Result<Self, RepositoryError> {
         let entries = repository.entries_local_first()?;
         let mut seen = HashSet::new();
@@ -48,7 +48,7 @@ impl Archives {
         })
     }
 
-    /// That of one backup. A snapshot alone has none.
+    /// Queues the archive of one backup. A bare snapshot has none.
     pub(super) fn of_one(path: &Path) -> Self {
         let backup = path.is_dir().then(|| path.to_path_buf());
         Archives {
@@ -58,7 +58,7 @@ impl Archives {
         }
     }
 
-    /// Adds the keys of the next archive. Says whether there was one.
+    /// Adds the next archive's keys. Returns `false` if no archives or no time remain.
     fn read_next(&mut self, keys: &mut Keys, warn: &OnWarning) -> bool {
         let next = self.left.pop_front().filter(|_| self.took < MAX_TIME);
         let Some(backup) = next else {
@@ -84,7 +84,6 @@ impl Archives {
     }
 }
 
-/// Why a value cannot be shown.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum DecodeError {
     #[error("{0}")]
@@ -108,7 +107,7 @@ pub(super) struct Decoder {
 }
 
 impl Decoder {
-    /// `given` is a file with keys that a person names.
+    /// `given` is the file passed with `--encryption-config`.
     pub(super) fn new(given: Option<&Path>, archives: Archives, warn: OnWarning) -> Result<Self> {
         let mut keys = Keys::default();
         if let Some(path) = given {
@@ -125,7 +124,7 @@ impl Decoder {
         })
     }
 
-    /// Reads the value of a key that was changed at this revision.
+    /// Decodes a value that was last modified at `revision`.
     pub(super) fn read(
         &self,
         key: &[u8],

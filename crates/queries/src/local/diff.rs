@@ -11,20 +11,19 @@ use kubernetes_objects::Object;
 use kubernetes_objects::stored::Stored;
 use std::ops::ControlFlow;
 
-/// An object between the two moments.
+/// The accumulated changes to one object during the period.
 struct Between {
     object: Object,
     key: Vec<u8>,
-    /// `None` if it did not exist at the first moment, or its state is unknown.
+    /// The initial state. `None` if the object did not exist or its state is unknown.
     first: Option<Stored>,
-    /// Whether its first change after that created it.
+    /// Whether the first change in the period created the object.
     is_new: bool,
-    /// Its first change after that.
+    /// The creation event, if that was the first change.
     begin: Option<Event>,
     last: Option<Last>,
 }
 
-/// Its last change.
 struct Last {
     revision: i64,
     is_deletion: bool,
@@ -34,7 +33,7 @@ struct Last {
 }
 
 impl Between {
-    /// The whole difference as one change.
+    /// Returns the net difference as a single event.
     fn event(self, log: &Versions<'_>) -> Option<Line> {
         let last = self.last?;
         let is_never_seen = last.is_deletion && self.first.is_none();
@@ -57,7 +56,7 @@ impl Between {
         ];
         (!is_never_seen && log.selects(states)).then_some(())?;
         let mut event = event(&self.object, &change, self.first.as_ref(), state, false)?;
-        // Others can have changed it since.
+        // Attribute a creation to its creator, not to the last writer.
         if let Some(begin) = self
             .begin
             .filter(|begin| begin.what == event.what && self.is_new)
@@ -68,7 +67,7 @@ impl Between {
     }
 }
 
-/// Sends the differences of all objects, in the order of their keys.
+/// Sends the net change to each object, in key order.
 pub(super) fn read(source: &LocalHistory, query: &DiffQuery, sink: Sink<'_>) -> Result<()> {
     let since = query.since.unwrap_or(Timestamp::MIN);
     let until = query.until.unwrap_or(Timestamp::MAX);

@@ -26,7 +26,7 @@ fn resolve(source: &LocalHistory, query: &GetQuery) -> Result<Before> {
     }
 }
 
-/// Passes the objects of a moment, after the moment itself.
+/// Sends the resolved point in time, followed by the objects.
 pub(super) fn read(source: &LocalHistory, query: &GetQuery, each_line: Sink<'_>) -> Result<()> {
     let objects = &query.objects;
     let outdated = source.catch_up(query.at.time());
@@ -49,7 +49,7 @@ pub(super) fn read(source: &LocalHistory, query: &GetQuery, each_line: Sink<'_>)
         unrecorded: past.unrecorded.map(|why| why.to_string()),
         outdated,
     });
-    // `kubectl lifeboat` shows the reason of a node that has sent nothing.
+    // Delay the first line: `kubectl lifeboat` shows a node's error if the node sent nothing.
     let mut each = |line| {
         if let Some(as_of) = as_of.take()
             && each_line(as_of).is_break()
@@ -72,7 +72,7 @@ pub(super) fn read(source: &LocalHistory, query: &GetQuery, each_line: Sink<'_>)
     let mut changed_later = KeySetBuilder::new(&scratch);
     if let Some(repository) = source.repository().filter(|_| is_one_by_one) {
         Changes::of(repository)?.deleted_since(when, &prefixes, &mut |one| {
-            // A volume that was released says nothing about the claim that it had.
+            // Skip volumes: by the time one is deleted, it has been released from its claim.
             let selected = selection.selects(one.key);
             if selected.is_none_or(|object| object.resource == VOLUMES) {
                 return ControlFlow::Continue(());
@@ -83,7 +83,7 @@ pub(super) fn read(source: &LocalHistory, query: &GetQuery, each_line: Sink<'_>)
     }
     let mut unsure = Unsure::default();
     match &only_key {
-        // It was found as it was just before its deletion.
+        // The object was already sent in its state just before deletion.
         Some(_) if found.get() > 0 => {}
         Some(keys) => {
             for key in keys {
@@ -140,7 +140,7 @@ pub(super) fn read(source: &LocalHistory, query: &GetQuery, each_line: Sink<'_>)
     Ok(())
 }
 
-/// What is shown of a key. `None` if it is not selected.
+/// Converts a key and value to an output line. Returns `None` if the object is not selected.
 fn shown(
     selection: &Selection,
     selector: Option<&Selector>,
@@ -150,7 +150,7 @@ fn shown(
     let object = selection.selects(one.key)?;
     match decoder.read(one.key, one.value, one.revision) {
         Ok(stored) => {
-            // Volumes that come with other objects have other labels.
+            // Volumes requested along with other objects do not share their labels.
             let is_beside = object.resource == VOLUMES && selection.parts.len() > 1;
             let is_selected =
                 is_beside || selector.is_none_or(|selector| selector.selects(&stored.object));
@@ -160,7 +160,7 @@ fn shown(
                 unknown: stored.unknown,
             })
         }
-        // Its labels are unknown, too.
+        // The labels are unreadable too, so the selector cannot be applied.
         Err(reason) => Some(Line::Unreadable {
             name: name_of(&object),
             reason: reason.to_string(),

@@ -10,7 +10,7 @@ use jiff::Timestamp;
 use kubernetes_objects::stored::Stored;
 use std::ops::ControlFlow;
 
-/// Sends the newest changes, the newest one first, with the gaps between them.
+/// Sends the most recent changes and the gaps between them, newest first.
 pub(super) fn read(source: &LocalHistory, query: &LogQuery, sink: Sink<'_>) -> Result<()> {
     let since = query.since.unwrap_or(Timestamp::MIN);
     let log = Versions::open(source, &query.objects)?;

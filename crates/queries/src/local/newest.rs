@@ -11,7 +11,7 @@ use std::io;
 pub(super) struct Newest<'s> {
     scratch: &'s ScratchDir,
     limit: u64,
-    /// By life of the cluster and revision, the newest first. Fewer than twice the limit.
+    /// Sorted by incarnation and revision, newest first. Holds fewer than twice the limit.
     kept: Sorter<'s>,
     kept_count: u64,
     /// An event needs a sort key below this one to be among the newest.
@@ -53,12 +53,12 @@ impl<'s> Newest<'s> {
         Ok(())
     }
 
-    /// The number of events that are older than the newest ones.
+    /// Returns the number of events dropped because of the limit.
     pub(super) fn left_out(&self) -> u64 {
         self.seen_count.saturating_sub(self.limit)
     }
 
-    /// The newest events and the gaps, by time, the newest first.
+    /// Returns the kept events and the gaps in time order, newest first.
     pub(super) fn finish(self, gaps: Vec<Line>) -> io::Result<Lines> {
         let mut by_time = Sorter::of_all(self.scratch);
         let mut push = |line: Line| {

@@ -10,10 +10,10 @@ use repository::directory::Repository;
 use std::cell::RefCell;
 use std::ops::ControlFlow;
 
-/// How many are named in a message.
+/// The maximum number of roots listed in a message.
 const NAMED: usize = 5;
 
-/// Fails if nothing was found under `roots` but other roots have objects. `given` is the root that
+/// Checks an empty result, and fails if the objects are under other roots. `given` is the root that
 /// the user chose.
 pub(super) fn look_elsewhere(
     given: Option<&str>,
@@ -40,7 +40,7 @@ pub(super) fn usual() -> Vec<String> {
     USUAL_ROOTS.map(str::to_string).to_vec()
 }
 
-/// The roots of the API server that is meant if a person names none, in order.
+/// Detects the roots to search, in order, when the user specifies none.
 pub(super) fn of_one_server(past: &Past, repository: Option<&Repository>) -> Result<Vec<String>> {
     let file = LocalFile::open(&past.source().path);
     if file.is_ok_and(|file| begins_with_usual_root(&file)) {
@@ -48,7 +48,7 @@ pub(super) fn of_one_server(past: &Past, repository: Option<&Repository>) -> Res
     }
     let mut found = all(past)?;
     if let Some(repository) = repository.filter(|_| found.is_empty()) {
-        // Somebody may have deleted everything.
+        // All objects may have been deleted.
         found = changed(repository)?;
     }
     let is_usual = |root: &String| USUAL_ROOTS.contains(&root.as_str());
@@ -60,7 +60,7 @@ pub(super) fn of_one_server(past: &Past, repository: Option<&Repository>) -> Res
     }
 }
 
-/// All roots, also those of objects that were deleted a short time ago. Reads every key.
+/// Returns all roots, including those of recently deleted objects. Reads every key.
 fn all(past: &Past) -> Result<Vec<String>> {
     let roots = RefCell::new(Roots::default());
     let see = |key: &[u8]| {
@@ -72,7 +72,7 @@ fn all(past: &Past) -> Result<Vec<String>> {
     Ok(roots.into_inner().all())
 }
 
-/// The roots in the change log. Reads all of it.
+/// Returns the roots in the change log. Reads the entire log.
 fn changed(repository: &Repository) -> Result<Vec<String>> {
     let mut roots = Roots::default();
     let always = (Timestamp::MIN, Timestamp::MAX);
@@ -83,7 +83,7 @@ fn changed(repository: &Repository) -> Result<Vec<String>> {
     Ok(roots.all())
 }
 
-/// As a person writes it in the flag.
+/// Formats a root as a value for `--etcd-prefix`.
 pub(super) fn name(root: &str) -> String {
     match root.trim_end_matches('/') {
         "" => "/".into(),

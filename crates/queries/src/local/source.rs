@@ -72,7 +72,7 @@ impl LocalHistory {
         self.outdated.get_or_init(once).clone()
     }
 
-    /// The backups of the node. `None` for one snapshot.
+    /// Returns the backup directory, or `None` for a single snapshot.
     pub(super) fn repository(&self) -> Option<&Repository> {
         match &self.data {
             Data::Node(repository) => Some(repository),
@@ -97,7 +97,7 @@ impl LocalHistory {
             Data::Node(repository) => return Ok(Rc::new(Past::open(repository, when, about)?)),
             Data::Snapshot(path, opened) => (path, opened),
         };
-        // A compressed one is unpacked each time.
+        // Cache the snapshot, because opening a compressed one decompresses it.
         if let Some(past) = opened.get() {
             return Ok(Rc::clone(past));
         }
@@ -105,7 +105,7 @@ impl LocalHistory {
         Ok(Rc::clone(opened.get_or_init(|| past)))
     }
 
-    /// What the keys of the API server began with at a moment.
+    /// Returns the API server's key prefixes at `when`.
     fn roots(&self, when: When) -> Result<Vec<String>> {
         if let Some(root) = self.root.clone() {
             return Ok(vec![root]);
@@ -117,7 +117,7 @@ impl LocalHistory {
         }
         let roots = match self.past(when, About::Prefixes(&[Vec::new()])) {
             Ok(past) => of_one_server(&past, self.repository())?,
-            // Who reads the objects says why nothing is known of that moment. The change log alone can know enough.
+            // Reading the objects reports this error later, and the change log alone may suffice.
             Err(_) => usual(),
         };
         if let ([root], true) = (roots.as_slice(), is_first) {
@@ -127,14 +127,15 @@ impl LocalHistory {
         Ok(roots)
     }
 
-    /// Nothing was found. Refuses to call this the answer if other API servers have objects here.
+    /// Checks an empty result, and fails if the objects are under another API server's prefix.
     pub(super) fn look_elsewhere(&self, past: &Past, selection: &Selection) -> Result<()> {
         let mut parts = selection.parts.iter();
         let is_everything = parts.any(|part| part.resource.is_none());
         look_elsewhere(self.root.as_deref(), past, &selection.roots, is_everything)
     }
 
-    /// The same for changes: that nothing has changed is an answer.
+    /// Checks an empty list of changes. That is a valid answer unless the user chose a wrong
+    /// prefix.
     pub(super) fn look_elsewhere_for_changes(&self, selection: &Selection) -> Result<()> {
         if self.root.is_none() {
             return Ok(());
@@ -143,7 +144,7 @@ impl LocalHistory {
         look_elsewhere(self.root.as_deref(), &past, &selection.roots, false)
     }
 
-    /// The resource that a person means.
+    /// Resolves a resource name, built-in or custom.
     pub(super) fn resource(&self, name: &str, when: When) -> Result<Resource> {
         if let Some(resource) = built_in().find(|resource| resource.is_named(name)) {
             return Ok(resource);
@@ -159,7 +160,7 @@ impl LocalHistory {
         };
         let prefixes = crds.prefixes();
         let mut found = self.custom(name, when, &prefixes)?;
-        // Its definition can have been deleted, with all its objects.
+        // The CRD may have been deleted, along with its objects.
         if let (None, Some(repository)) = (&found, self.repository()) {
             let deleted = Changes::of(repository)?.before_last_deletions(
                 &prefixes,
@@ -180,7 +181,7 @@ impl LocalHistory {
         found.ok_or_else(|| QueryError::UnknownResource(name.into()))
     }
 
-    /// The resource that a definition of that moment has made.
+    /// Looks up a custom resource among the CRDs that existed at `when`.
     fn custom(&self, name: &str, when: When, prefixes: &[Vec<u8>]) -> Result<Option<Resource>> {
         let past = self.past(when, About::Prefixes(prefixes))?;
         let mut found = None;
@@ -196,7 +197,6 @@ impl LocalHistory {
         Ok(found)
     }
 
-    /// The objects that a person means.
     pub(super) fn selection(&self, objects: &ObjectSelector, when: When) -> Result<Selection> {
         let part = |named: kubernetes_objects::selection::Named| {
             let resource = match named.kind.as_str() {

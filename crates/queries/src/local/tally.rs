@@ -11,11 +11,11 @@ use std::io;
 
 /// The name for keys that are not objects, and for groups that are too small to be listed.
 pub(super) const OTHERS: &str = "(others)";
-/// This many groups are listed, and this many counters are kept in memory.
+/// Limits both the groups listed and the counters kept in memory.
 const MAX_GROUPS: usize = 5000;
 
-/// The objects of an API server, of one kind, in one namespace. An API server with a usual prefix
-/// has no name.
+/// One API server's objects of one resource in one namespace. `etcd_prefix` is `None` for a default
+/// prefix.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Group {
     pub(super) etcd_prefix: Option<String>,
@@ -79,7 +79,7 @@ impl<'s> Tally<'s> {
         }
     }
 
-    /// The largest groups, the largest first. The others follow, summed by resource.
+    /// Returns the largest groups in descending order, followed by the rest summed by resource.
     pub(super) fn finish(mut self) -> io::Result<Vec<Used>> {
         self.spill();
         let mut sorted = self.spilled?.finish()?;
@@ -96,7 +96,7 @@ impl<'s> Tally<'s> {
     }
 }
 
-/// The sum of one group, whose counts come writer by writer.
+/// The total for one group. Counts must be added in writer order.
 #[derive(Default)]
 struct Sum {
     counts: Counts,

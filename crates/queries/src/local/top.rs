@@ -14,7 +14,7 @@ use std::ops::ControlFlow;
 
 const DAY: SignedDuration = SignedDuration::from_hours(24);
 
-/// `chosen` has the objects of the API server that the user named.
+/// `chosen` selects the objects under the prefix that the user specified.
 fn group_of(key: &[u8], chosen: Option<&Selection>) -> Group {
     let root = match chosen {
         Some(chosen) => chosen.roots.first().map(String::as_str),
@@ -35,7 +35,7 @@ fn group_of(key: &[u8], chosen: Option<&Selection>) -> Group {
     }
 }
 
-/// What fills etcd, by the newest backup and the change log. What has most is first.
+/// Computes usage from the newest backup and the change log, largest group first.
 pub(super) fn read(source: &LocalHistory) -> Result<Top> {
     let repository = source.repository().ok_or(QueryError::ChangesInSnapshot)?;
     source.catch_up(None);

@@ -20,11 +20,11 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use upgrade_check::{Answer, Check, Etcd, Facts, Member, Seen, Survey, Version};
 
-/// Where k3s and RKE2 have the token of the cluster, below their data directories.
+/// The path of the k3s and RKE2 cluster token, relative to the data directory.
 const TOKEN: &str = "/server/token";
 const BOOTSTRAP: &[u8] = b"/bootstrap/";
 
-/// An object of a backup, as far as the check needs it.
+/// An object from a backup, decoded only as far as the check needs.
 struct Piece {
     key: Object,
     api_version: String,
@@ -45,14 +45,14 @@ impl Piece {
     }
 }
 
-/// Reads what a backup has.
 struct Pieces<'r> {
     selection: &'r Selection,
     decoder: &'r Decoder,
 }
 
 impl Pieces<'_> {
-    /// `None` if it is not an object. The error is the name of one that is encrypted with an unknown key.
+    /// Returns `None` for a key that is not an object, and fails with the object's name if it
+    /// cannot be decrypted.
     fn read(
         &self,
         one: &Found<'_>,
@@ -94,7 +94,7 @@ impl Pieces<'_> {
     }
 }
 
-/// Runs the upgrade check on what is on disk, without asking the server for the newest changes.
+/// Runs the upgrade check on the data on disk, without asking the server for recent changes.
 pub fn check_upgrade(history: &LocalHistory, to: Option<Version>) -> Result<Answer> {
     let everything = ObjectSelector {
         what: vec![ALL.into()],
@@ -121,7 +121,7 @@ pub fn check_upgrade(history: &LocalHistory, to: Option<Version>) -> Result<Answ
         object.is_some_and(|one| Survey::wants(&one.resource, one.namespace.as_deref(), &one.name))
     };
     past.each(&prefixes, &is_first, &mut |one| {
-        // What cannot be read comes again, and is named then.
+        // Unreadable objects are reported in the second pass.
         if let Ok(Some(piece)) = pieces.read(&one, &|_| true) {
             survey.see(&piece.seen());
         }
@@ -142,7 +142,7 @@ pub fn check_upgrade(history: &LocalHistory, to: Option<Version>) -> Result<Answ
     Ok(check.answer(&files))
 }
 
-/// Passes earlier states of what was found, out of the change log.
+/// Passes earlier versions of the flagged objects from the change log to the check.
 fn see_earlier(check: &mut Check, changes: &Changes, pieces: &Pieces<'_>) -> Result<()> {
     if let Some((resource, since)) = check.earlier() {
         for root in &pieces.selection.roots {
@@ -165,7 +165,7 @@ fn see_earlier(check: &mut Check, changes: &Changes, pieces: &Pieces<'_>) -> Res
     Ok(())
 }
 
-/// The newest backup. The objects can be read from another one, if nothing has changed since.
+/// Opens the newest usable backup. The objects may come from an older one if nothing changed.
 fn newest_of(repository: &Repository) -> Result<Option<Source>> {
     let entries = repository.entries_local_first()?;
     let is_proven = |entry: &&Entry| {
@@ -220,7 +220,8 @@ fn facts(past: &Past, source: &Source, files: &BTreeMap<String, String>) -> Resu
     })
 }
 
-/// Whether the archived token fits what new servers of k3s and RKE2 read from etcd. `None` if there is nothing of that.
+/// Checks that the archived token matches the bootstrap data that new k3s and RKE2 servers read
+/// from etcd. Returns `None` if either is absent.
 fn opens_bootstrap(past: &Past, files: &BTreeMap<String, String>) -> Result<Option<bool>> {
     let tokens = files.iter().filter(|(path, _)| path.ends_with(TOKEN));
     let keys: Vec<_> = tokens.map(|(_, token)| bootstrap_key(token)).collect();

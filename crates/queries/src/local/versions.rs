@@ -45,15 +45,15 @@ impl<'s> Versions<'s> {
         })
     }
 
-    /// Only the life that the cluster had at a time.
+    /// Restricts the history to the incarnation that was current at `time`.
     pub(super) fn of_life_at(mut self, time: Timestamp) -> Self {
         self.changes = self.changes.of_life_at(time);
         self.reach = self.changes.reach().unwrap_or(self.reach);
         self
     }
 
-    /// Passes each version of each object: the newest one before the first time, and all later ones before the second one. A version that is a deletion has no
-    /// state, and one that is unreadable has the reason in place of it.
+    /// Visits each object's last version before the period and all its versions within it. A
+    /// deletion has no state.
     pub(super) fn each(
         &self,
         between: (Timestamp, Timestamp),
@@ -86,14 +86,14 @@ impl<'s> Versions<'s> {
         self.changes.scratch()
     }
 
-    /// Whether one of the states has the labels. A deleted object had them before.
+    /// Returns whether either state matches the label selector. A deletion has only the old state.
     pub(super) fn selects(&self, states: [Option<&Stored>; 2]) -> bool {
         let mut states = states.into_iter().flatten();
         let selector = self.selector.as_ref();
         selector.is_none_or(|selector| states.any(|state| selector.selects(&state.object)))
     }
 
-    /// Where changes are missing since a time, and from when to when they are known.
+    /// Returns the gaps after `since`, and the period that the change log covers.
     pub(super) fn known(&self, since: Timestamp) -> (Vec<Line>, Line) {
         let gaps = self.changes.gaps().into_iter();
         let gaps = gaps.filter(|gap| gap.to > since).map(|gap| Line::Gap {
@@ -114,14 +114,14 @@ impl<'s> Versions<'s> {
     }
 }
 
-/// Whether two entries of `managedFields` are of the same write.
+/// Returns whether two `managedFields` entries describe the same write.
 fn is_same_writer(one: &Value, other: &Value) -> bool {
     ["manager", "operation", "subresource", "time"]
         .iter()
         .all(|part| one.get(part) == other.get(part))
 }
 
-/// Whether fields are named here that are not named there.
+/// Returns whether `fields` contains a field that `than` lacks.
 fn has_more(fields: &Value, than: &Value) -> bool {
     let Some(fields) = fields.as_object() else {
         return false;
@@ -132,7 +132,8 @@ fn has_more(fields: &Value, than: &Value) -> bool {
     })
 }
 
-/// The program that made a change: it has a new entry in `managedFields`. The entry of the subresource `scale` has no time, and a deletion leaves none.
+/// Returns the field manager that made a change, identified by its new `managedFields` entry.
+/// Entries for the `scale` subresource have no time, and a deletion adds no entry.
 fn writer<'n>(last: Option<&Value>, now: &'n Value) -> Option<&'n str> {
     let entries = |object: &'n Value| -> Option<&'n Vec<Value>> {
         object.pointer("/metadata/managedFields")?.as_array()
@@ -144,7 +145,7 @@ fn writer<'n>(last: Option<&Value>, now: &'n Value) -> Option<&'n str> {
     let old = old.and_then(Value::as_array);
     let is_new = |entry: &&Value| {
         let Some(old) = old else { return true };
-        // Who removes a field only shortens the list of what others have written.
+        // Removing a field only shrinks other managers' entries, which does not make them new.
         let mut before = old.iter().filter(|one| is_same_writer(one, entry));
         before.all(|one| has_more(&entry["fieldsV1"], &one["fieldsV1"]))
     };
@@ -155,7 +156,7 @@ fn writer<'n>(last: Option<&Value>, now: &'n Value) -> Option<&'n str> {
             .and_then(Value::as_str)
             .map(str::to_string)
     };
-    // Without a time, it is no older than the others.
+    // An entry without a time counts as the newest.
     let newest = new.max_by_key(|entry| (time(entry).is_none(), time(entry)));
     let replicas = |object: &Value| object.pointer("/spec/replicas").cloned();
     let again = || {
@@ -169,8 +170,8 @@ fn writer<'n>(last: Option<&Value>, now: &'n Value) -> Option<&'n str> {
     entry.get("manager")?.as_str()
 }
 
-/// What a change did. `None` if nothing that a person wants to see. `last` is `None` if the state before is unknown or did not exist, and `now` is the reason
-/// if it is unreadable.
+/// Describes a change, or returns `None` if no relevant field changed. `last` is `None` if the
+/// object did not exist or its previous state is unknown.
 pub(super) fn event(
     object: &Object,
     change: &Change<'_>,
@@ -231,7 +232,7 @@ mod tests {
         let mut again = scaled.clone();
         again["spec"] = json!({"replicas": 3});
         assert_eq!(writer(Some(&scaled), &again), Some("kubectl"));
-        // Who removes a field leaves no name.
+        // Removing a field leaves no record of the manager.
         let fields = |fields: Value| {
             let entry =
                 json!({"manager": "helm", "time": "2026-12-20T10:00:00Z", "fieldsV1": fields});

@@ -3,7 +3,7 @@
 use cluster_client::pods::exec::ExecError;
 use text::causes::with_causes;
 
-/// Why no node answered a query.
+/// An error that prevented every node from answering a query.
 #[derive(Debug, thiserror::Error)]
 pub enum RemoteError {
     #[error("the API server is not responding")]
@@ -28,7 +28,7 @@ pub struct NodeFailure {
     pub error: NodeError,
 }
 
-/// Why one node did not answer.
+/// An error from querying one node.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
     #[error(transparent)]

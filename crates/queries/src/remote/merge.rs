@@ -5,17 +5,18 @@ use jiff::Timestamp;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-/// From when to when every change is known.
+/// A period in which every change was recorded.
 type Known = (Timestamp, Timestamp);
 
-/// A life of the cluster ended between these times, and this is what it was.
+/// The time range in which an incarnation ended, and the incarnation's description.
 struct End {
     from: Timestamp,
     to: Timestamp,
     life: String,
 }
 
-/// Joins what nodes have sent, and keeps the newest `limit` changes. Within a life of the cluster, revisions are the same on all nodes.
+/// Merges the nodes' histories and keeps the newest `limit` changes. Within an incarnation,
+/// revisions are the same on all nodes.
 pub(super) fn merge(histories: Vec<Vec<Line>>, limit: usize) -> Vec<Line> {
     let ends = ends(&histories);
     let life_at = |at| ends.iter().filter(|end| Some(end.to) <= at).count();
@@ -68,7 +69,7 @@ pub(super) fn merge(histories: Vec<Vec<Line>>, limit: usize) -> Vec<Line> {
     lines
 }
 
-/// When lives of the cluster ended, in their order. Each node knows it between two readings: together they know it better.
+/// Returns the ends of incarnations in order, narrowed by intersecting the nodes' time ranges.
 fn ends(histories: &[Vec<Line>]) -> Vec<End> {
     let gaps = histories.iter().flatten();
     let ends = gaps.filter_map(|line| match line {
@@ -94,9 +95,9 @@ fn ends(histories: &[Vec<Line>]) -> Vec<End> {
     joined
 }
 
-/// The same change, from the node that knows more of it.
+/// Picks the more informative of two nodes' reports of the same change.
 fn better(one: Event, other: Event) -> Event {
-    // One that has not read the state before has no fields. One that has read the change sooner knows its time better.
+    // A node that missed the previous state reports no fields. An earlier time is more accurate.
     let order = |event: &Event| (event.fields.is_empty(), !event.is_exact, event.at);
     match order(&one) <= order(&other) {
         true => one,
@@ -104,7 +105,7 @@ fn better(one: Event, other: Event) -> Event {
     }
 }
 
-/// What a node knows, without its gaps.
+/// Returns the periods that a node's history covers, excluding its gaps.
 fn known_in(history: &[Line]) -> Vec<Known> {
     let reach = history.iter().find_map(|line| match line {
         Line::Reach { since, until, .. } => Some((*since, *until)),

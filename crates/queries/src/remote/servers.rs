@@ -12,9 +12,9 @@ use kube::Client;
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
 
-/// If a node sends nothing for this time, the next one is asked. A large database takes some seconds.
+/// How long a node may send nothing before it is skipped. A large database takes several seconds.
 const SILENT_AT_MOST: Duration = Duration::from_secs(120);
-/// An object has at most 1.5 MiB, and some more as JSON.
+/// An object is at most 1.5 MiB in etcd, but larger as JSON.
 const MAX_LINE_BYTES: usize = 64 << 20;
 const MAX_COMPLAINT_BYTES: usize = 4096;
 
@@ -27,7 +27,7 @@ pub struct Servers {
 }
 
 impl Servers {
-    /// The nodes to ask, those with the newest backups first.
+    /// Returns the nodes to query, starting with those that have the newest backups.
     pub async fn nodes(&self) -> Result<Vec<String>, RemoteError> {
         let nodes = match &self.node {
             Some(node) => vec![node.clone()],
@@ -42,7 +42,7 @@ impl Servers {
         Ok(nodes)
     }
 
-    /// Runs a command on all nodes at once. Returns the answers, and why other nodes gave none.
+    /// Runs a command on all nodes concurrently. Returns the answers and the failures.
     pub(super) async fn ask_all(
         &self,
         command: &[String],
@@ -62,7 +62,8 @@ impl Servers {
         Ok((answers, problems))
     }
 
-    /// Runs a command on the nodes, until one of them knows everything. Otherwise the best answer counts.
+    /// Runs a command on each node until one answers completely. Otherwise returns the most
+    /// complete answer.
     pub async fn ask(&self, command: &[String]) -> Result<Vec<Line>, RemoteError> {
         let nodes = self.nodes().await?;
         let mut best: Option<(u64, Vec<Line>)> = None;
@@ -169,8 +170,8 @@ async fn run(
     })
 }
 
-/// Whether a command that exited with an error has answered in full: the object did not exist, or
-/// something blocks the upgrade. Any other output of a failed command is only a part of the answer.
+/// Returns whether a failed command still answered in full: the object did not exist, or something
+/// blocks the upgrade. Any other output of a failed command is incomplete.
 fn is_negative_answer(lines: &[Line], complaint: &str) -> bool {
     match lines {
         [Line::AsOf { .. }] => complaint.ends_with(DID_NOT_EXIST),
@@ -179,7 +180,7 @@ fn is_negative_answer(lines: &[Line], complaint: &str) -> bool {
     }
 }
 
-/// What a command on a node writes to standard error.
+/// Splits a remote command's stderr into progress lines and an error message.
 #[derive(Default)]
 struct Messages {
     unfinished_line: Vec<u8>,
@@ -187,7 +188,7 @@ struct Messages {
 }
 
 impl Messages {
-    /// Returns the lines that report progress.
+    /// Consumes a chunk and returns the progress lines that it completes.
     fn take(&mut self, bytes: &[u8]) -> Vec<String> {
         let mut progress = Vec::new();
         for piece in bytes.split_inclusive(|byte| *byte == b'\n') {
@@ -208,7 +209,7 @@ impl Messages {
 
     fn complaint(self) -> Option<String> {
         let text = self.complaint + &String::from_utf8_lossy(&self.unfinished_line);
-        // Rust's runtime writes this when the limit on allocations refuses one.
+        // The Rust runtime prints this when an allocation exceeds the memory limit.
         if text.contains("memory allocation of") {
             return Some(
                 "the command ran out of memory in the backup server's pod; select fewer objects, \

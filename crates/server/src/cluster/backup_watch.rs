@@ -1,6 +1,7 @@
-//! Watches a `Backup` resource: every server for annotations and backup requests, and a sidecar also for its spec.
+//! Watches a `Backup` resource for annotations and backup requests, and in a sidecar for its spec.
 //!
-//! Without the API server the last known specification counts. It is kept beside the backups, so it also survives a restart.
+//! A sidecar uses the last known spec while the API server is unavailable. The spec is cached next
+//! to the backups, so it survives a restart.
 
 use crate::cluster::credential::{Credential, SidecarDir};
 use crate::cluster::node_backup;
@@ -29,19 +30,18 @@ use text::shell::ShellCommand;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-/// How often a missing credential is looked for.
+/// How often to check for a new credential file.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
-/// How often it is checked whether the credential needs to be renewed.
+/// How often to check whether the credential needs renewal.
 const RENEW_CHECK: Duration = Duration::from_secs(600);
-/// Priority for the kernel when memory runs out, from -1000 (last) to 1000 (first). etcd's own pod has -997.
+/// The OOM kill priority, from -1000 (last) to 1000 (first). etcd's pod has -997.
 const OOM_SCORE_ADJ: &str = "900";
 
-/// Why a server makes no backups while a `Backup` is missing.
 fn no_backup(name: &str) -> String {
     format!("waiting to receive Backup/{name} from the API server")
 }
 
-/// In etcd's own pod, all processes are protected like etcd. This one must go first.
+/// Makes the kernel kill this process before etcd. In etcd's pod, both start out equally protected.
 pub fn raise_oom_score() {
     if let Err(error) = std::fs::write("/proc/self/oom_score_adj", OOM_SCORE_ADJ) {
         tracing::warn!(
@@ -51,11 +51,12 @@ pub fn raise_oom_score() {
     }
 }
 
-/// Starts what else needs a client. It is ended, and started with a new one, when the credential changes.
+/// Spawns a task that needs a client. The task is restarted when the credential changes.
 pub(crate) type WithClient = Box<StartWithClient>;
 type StartWithClient = dyn Fn(Client) -> JoinHandle<()> + Send + Sync;
 
-/// Starts what follows the cluster: the tasks end with the process. `also` is for a server in a static pod, which has no other client.
+/// Spawns the watch and status tasks, which run until the process exits. `also` is used only in a
+/// static pod, which has no other client.
 pub(crate) fn start(
     follow_backup: Option<&str>,
     node: &str,
@@ -97,7 +98,8 @@ pub(crate) fn start(
     }
 }
 
-/// What works with one client. It ends with the task that started it, also after a bug: another one starts it again.
+/// The tasks that share one client. They are aborted on drop, so that restarting their owner after
+/// a panic does not duplicate them.
 #[derive(Default)]
 struct WithOneClient(Vec<JoinHandle<()>>);
 
@@ -113,7 +115,7 @@ impl Drop for WithOneClient {
     }
 }
 
-/// Writes the `NodeBackup` until the task is ended.
+/// Spawns the task that updates the `NodeBackup`.
 fn report_status(client: Client, node: &str, state: &Arc<ServerState>) -> JoinHandle<()> {
     let (node, state) = (node.to_string(), state.clone());
     supervisor::spawn("NodeBackup status updates", move || {
@@ -132,15 +134,14 @@ struct BackupWatcher {
     requested_at: Option<String>,
     /// The last problem that was logged.
     reported: String,
-    /// The disk with the state. It may hang, and this must not stop the answers to health checks.
+    /// Runs I/O on the state directory, so that a hung disk cannot block health checks.
     disk: Disk,
 }
 
-/// Why a connection with a credential ended.
+/// The reason that a watch with one credential ended.
 enum Ended {
-    /// The credential was renewed.
     Renewed,
-    /// A person has written another one, or the API server has ended the watch.
+    /// An administrator replaced the credential, or the API server ended the watch.
     Other,
 }
 
@@ -149,7 +150,7 @@ impl BackupWatcher {
         std::future::pending::<()>().await;
     }
 
-    /// For a server that is configured by flags: only requests.
+    /// Follows only the annotations, for a server that is configured by flags.
     async fn follow_requests(mut self, client: Client) {
         let mut changes = watch_backup(client, &self.name).boxed();
         while let Some(change) = changes.next().await {
@@ -169,7 +170,7 @@ impl BackupWatcher {
         self.keep().await;
     }
 
-    /// For a server in a static pod: everything, with the credential of the node.
+    /// Follows the spec and annotations with the node's credential, for a server in a static pod.
     async fn follow_with_credential(
         mut self,
         dir: SidecarDir,
@@ -207,14 +208,15 @@ impl BackupWatcher {
             let ended = self
                 .follow_until_renewed(&dir, &credential, client, &mut renewal)
                 .await;
-            // A renewed credential is looked at again later, so that an API server with short tokens is not asked all the time.
+            // After a renewal, wait a full interval so that short-lived tokens do not cause a busy
+            // loop.
             if matches!(ended, Ended::Other) {
                 renewal.reset_immediately();
             }
         }
     }
 
-    /// Follows until there is a new credential.
+    /// Watches the `Backup` until the credential changes or the watch ends.
     async fn follow_until_renewed(
         &mut self,
         dir: &SidecarDir,
@@ -233,7 +235,7 @@ impl BackupWatcher {
                     }
                     Some(BackupChange::Is(backup)) => {
                         self.reported.clear();
-                        // Only what is valid survives a restart.
+                        // Cache only valid settings.
                         let wanted = history(&backup.annotations);
                         let history = wanted.clone().unwrap_or_else(|problem| {
                             self.report(&format!("{problem}; keeping the current hourly and daily retention settings"));
@@ -277,7 +279,7 @@ impl BackupWatcher {
                         Err(problem) => tracing::warn!("cannot renew this node's credential: {problem}"),
                     }
                 }
-                // A person may have written a new one.
+                // An administrator may have replaced the credential.
                 _ = look_again.tick() => {
                     let read = self.on_disk(dir, SidecarDir::credential).await;
                     if read.is_ok_and(|read| read.is_ok_and(|now| now != *credential)) {
@@ -304,7 +306,7 @@ impl BackupWatcher {
         }
     }
 
-    /// The history that is kept at the moment.
+    /// Returns the tiered retention settings in effect.
     fn current_history(&self) -> History {
         let plan = self.plan.borrow();
         plan.settings()
@@ -321,7 +323,7 @@ impl BackupWatcher {
         }
     }
 
-    /// Reads or writes the state, without waiting for a disk that hangs.
+    /// Accesses the state directory without blocking on a hung disk.
     async fn on_disk<T: Send + 'static>(
         &self,
         dir: &SidecarDir,
@@ -334,8 +336,8 @@ impl BackupWatcher {
         done.await.map_err(|hangs| hangs.to_string())
     }
 
-    /// Works by this specification from now on. One that is not valid changes nothing, unless there was none before: then the server
-    /// reports why it makes no backups. Returns whether it is valid.
+    /// Applies `spec` and returns whether it is valid. An invalid spec leaves the current settings
+    /// in place; if there are none, the server reports why it takes no backups.
     fn apply(&mut self, spec: Option<&BackupSpec>, history: History) -> bool {
         let mut is_valid = true;
         let plan = match spec {
@@ -363,8 +365,8 @@ impl BackupWatcher {
         is_valid
     }
 
-    /// What every server takes from the annotations: what its change log leaves out, when its member may be defragmented, the source of its snapshots, and a request for a backup now, if that is newer than the newest
-    /// backup.
+    /// Applies the annotations that every server honors: change log exclusions, the defragmentation
+    /// window, the snapshot source, and a backup request that is newer than the newest backup.
     async fn follow_annotations(&mut self, backup: &FollowedBackup) {
         match changes_without(&backup.annotations) {
             Ok(prefixes) => self.state.leave_out_of_changes(prefixes),
@@ -407,7 +409,7 @@ impl BackupWatcher {
             ));
             return;
         }
-        // Until then it is unknown whether a backup was made since.
+        // The first directory scan shows whether a backup already satisfies the request.
         self.state.first_look().await;
         let view = self.state.view(Timestamp::now());
         let newest = view.kept.newest.as_ref().map(|record| record.started_at);

@@ -1,9 +1,10 @@
 //! Stores a sidecar's API server credential and the last known `Backup` next to the backups.
 //!
-//! A static pod can have no service account. So a person creates a token that the API server accepts for one node, and the server renews
-//! it. The token is bound to the Node object: it ends when the Node is deleted.
+//! A static pod cannot have a service account, so an administrator creates a token for each node
+//! and the server renews it. The token is bound to the Node and is revoked when the Node is
+//! deleted.
 //!
-//! It is not a certificate, because that cannot be revoked, and a person would have to approve each renewal.
+//! A client certificate could not be revoked, and each renewal would need manual approval.
 
 use cluster_api::resources::BackupSpec;
 use cluster_client::names::SIDECAR_ACCOUNT;
@@ -31,42 +32,40 @@ const LAST_KNOWN: &str = "backup.json";
 const HISTORY: &str = "history.json";
 const CREATE_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_BYTES: u64 = 1 << 20;
-/// How long a token is valid. A node that was off for longer needs a new one from a person.
+/// The requested token lifetime. A node that is down for longer needs a new token created manually.
 const VALID: SignedDuration = SignedDuration::from_hours(30 * 24);
-/// A token is renewed after this part of the time for which it is valid: the API server may give it for a shorter time than asked for.
+/// A token is renewed after 1/30 of its lifetime, which may be shorter than requested.
 const RENEWED_AFTER: i32 = 30;
 
-/// The directory with the state of a server in a static pod.
+/// The state directory of a server in a static pod.
 #[derive(Debug, Clone)]
 pub(crate) struct SidecarDir(PathBuf);
 
-/// The credential of a node.
+/// A node-bound token and the details needed to connect to the API server.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Credential {
     /// The URL of the API server.
     server: String,
-    /// The name that the certificate of the API server must have, if it is not that of the URL.
+    /// The name expected in the API server's certificate, if it differs from the URL's host.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     tls_server_name: Option<String>,
-    /// The certificate authorities of the API server, each in DER.
+    /// The API server's CA certificates, in DER.
     certificate_authorities: Vec<ByteString>,
     /// The namespace of the service account.
     namespace: String,
     node: String,
     node_uid: String,
     token: String,
-    /// By the clock of this node.
+    /// According to this node's clock.
     issued_at: Timestamp,
     expires_at: Timestamp,
 }
 
 impl SidecarDir {
-    /// The state beside the backups in this directory.
     pub(crate) fn new(backups: &Path) -> SidecarDir {
         SidecarDir(backups.join(DIRECTORY))
     }
 
-    /// Where the credential is.
     fn credential_path(&self) -> PathBuf {
         self.0.join(CREDENTIAL)
     }
@@ -75,7 +74,7 @@ impl SidecarDir {
         let path = self.credential_path();
         let bytes = read_small(&path, MAX_BYTES)
             .map_err(|error| format!("cannot read credential file {}: {error}", path.display()))?;
-        // The library's error can have a part of the text, which is secret.
+        // Discard the parser's error, which could quote the token.
         serde_json::from_slice(&bytes).map_err(|_| {
             format!(
                 "{} is not a valid etcd-lifeboat credential file",
@@ -88,7 +87,7 @@ impl SidecarDir {
         self.store(CREDENTIAL, &serde_json::to_vec_pretty(credential)?)
     }
 
-    /// The last known specification. `None` if there is none.
+    /// Returns the cached spec, if any.
     pub(crate) fn last_known(&self) -> Result<Option<BackupSpec>, String> {
         let path = self.0.join(LAST_KNOWN);
         let bytes = match read_small(&path, MAX_BYTES) {
@@ -110,7 +109,7 @@ impl SidecarDir {
         })
     }
 
-    /// Stores the last known specification, if it is another one.
+    /// Caches the spec if it has changed.
     pub(crate) fn store_last_known(&self, spec: Option<&BackupSpec>) -> io::Result<()> {
         let json = serde_json::to_vec_pretty(&spec)?;
         let known = read_small(&self.0.join(LAST_KNOWN), MAX_BYTES);
@@ -120,7 +119,7 @@ impl SidecarDir {
         self.store(LAST_KNOWN, &json)
     }
 
-    /// The last known annotations that say how much history is kept. Empty if there are none.
+    /// Returns the cached tiered retention annotations, if any.
     pub(crate) fn last_known_history(&self) -> BTreeMap<String, String> {
         let read = read_small(&self.0.join(HISTORY), MAX_BYTES);
         let known = read
@@ -129,7 +128,7 @@ impl SidecarDir {
         known.unwrap_or_default()
     }
 
-    /// Stores them, if they are others.
+    /// Caches the tiered retention annotations if they have changed.
     pub(crate) fn store_history(&self, annotations: &BTreeMap<String, String>) -> io::Result<()> {
         if *annotations == self.last_known_history() {
             Ok(())
@@ -147,11 +146,12 @@ impl SidecarDir {
     }
 }
 
-/// Kubernetes 1.29 and 1.30 bind a token to a Node only with this gate, which is off there by default (kubernetes:
-/// pkg/features/kube_features.go). Their API server names it in its refusal (pkg/registry/core/serviceaccount/storage/token.go).
+/// Kubernetes 1.29 and 1.30 need this feature gate, off by default, to bind a token to a Node
+/// (kubernetes: pkg/features/kube_features.go). The API server's error names the gate
+/// (pkg/registry/core/serviceaccount/storage/token.go).
 const NODE_BINDING: &str = "ServiceAccountTokenNodeBinding";
 
-/// Why a credential cannot be created, stored or used.
+/// An error creating, storing or using a credential.
 #[derive(Debug, thiserror::Error)]
 pub enum CredentialError {
     #[error("the API server is not responding")]
@@ -198,7 +198,7 @@ fn token_error(namespace: &str, error: &kube::Error) -> CredentialError {
 }
 
 impl Credential {
-    /// Creates the credential of a node, with the permissions of `client`.
+    /// Creates a node's credential with the permissions of `client`.
     pub async fn create(
         config: &Config,
         client: &Client,
@@ -237,7 +237,7 @@ impl Credential {
         new.renew(client).await
     }
 
-    /// Checks that the API server is reachable without a proxy, which is how the backup server connects.
+    /// Checks that the API server is reachable without a proxy, as the backup server requires.
     pub async fn check_connection(&self) -> Result<(), CredentialError> {
         let version = self.client()?.apiserver_version().await;
         version
@@ -245,7 +245,8 @@ impl Credential {
             .map_err(|error| CredentialError::Api(error.into()))
     }
 
-    /// Stores the credential in the backup directory, which is created if necessary. Returns the file's path.
+    /// Stores the credential in the backup directory, creating it if needed. Returns the file's
+    /// path.
     pub fn install(&self, backup_path: &Path) -> Result<PathBuf, CredentialError> {
         Repository::create(backup_path)?;
         let dir = SidecarDir::new(backup_path);
@@ -256,18 +257,17 @@ impl Credential {
         }
     }
 
-    /// When the token expires.
     pub fn expires_at(&self) -> Timestamp {
         self.expires_at
     }
 
-    /// Whether to ask for a new token. Also if the clock of the node was set back since the last one.
+    /// Returns whether renewal is due, or the clock has been set back since the token was issued.
     pub(crate) fn needs_renewal(&self, now: Timestamp) -> bool {
         let valid = self.expires_at.duration_since(self.issued_at);
         now < self.issued_at || now.duration_since(self.issued_at) >= valid / RENEWED_AFTER
     }
 
-    /// Asks for a new token for the same node.
+    /// Requests a new token for the same node.
     pub(crate) async fn renew(&self, client: &Client) -> Result<Credential, CredentialError> {
         let accounts: Api<ServiceAccount> = Api::namespaced(client.clone(), &self.namespace);
         let request = TokenRequest {
@@ -302,7 +302,7 @@ impl Credential {
             .parse()
             .map_err(|_| CredentialError::InvalidUrl(self.server.clone()))?;
         let mut config = Config::new(url);
-        // Without any, those of the system count, as for the kubeconfig that this is made from.
+        // Without CA certificates, use the system's trust store, as the original kubeconfig did.
         let authorities = self.certificate_authorities.iter();
         let authorities: Vec<_> = authorities.map(|der| der.0.clone()).collect();
         config.root_cert = (!authorities.is_empty()).then_some(authorities);
@@ -348,7 +348,7 @@ mod tests {
         let (hours, minutes) = (SignedDuration::from_hours, SignedDuration::from_mins);
         assert!(!needs(30 * 24, hours(23)) && needs(30 * 24, hours(24)));
         assert!(!needs(24, minutes(47)) && needs(24, minutes(48)));
-        // The clock was set back, or it was wrong by more than the token is valid.
+        // The clock was set back, or was off by more than the token's lifetime.
         assert!(needs(30 * 24, hours(-1)) && needs(-1, hours(0)));
     }
 }

@@ -1,5 +1,5 @@
-//! In a cluster, writes the state of the server to the `NodeBackup` of its node, and Events for failures and recoveries. Backups
-//! continue without the API server. When it is available again, the current state is written.
+//! Reports the server's state in its node's `NodeBackup`, and emits Events for failures and
+//! recoveries. Backups continue during an API server outage, and the status catches up afterward.
 
 use crate::plan::Plan;
 use crate::state::inventory::{MAX_LISTED_BACKUPS, RetainedBackup};
@@ -32,7 +32,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 const FIRST_RETRY: Duration = Duration::from_secs(1);
 const LONGEST_RETRY: Duration = Duration::from_secs(30);
 
-/// The API server, with the service account of this pod. `None` outside of a pod, and in a pod without a service account.
+/// Returns a client for the pod's service account, or `None` if there is no service account.
 pub(crate) fn in_cluster_client() -> Option<Client> {
     let config = Config::incluster().ok()?;
     cluster_client::connect(config)
@@ -45,7 +45,7 @@ pub(crate) fn in_cluster_client() -> Option<Client> {
         .ok()
 }
 
-/// Writes the `NodeBackup` until the process ends.
+/// Keeps the `NodeBackup` up to date until the process exits.
 pub(crate) async fn report_status(client: Client, node: String, state: Arc<ServerState>) {
     let mut writer = Writer {
         api: Api::all(client.clone()),
@@ -102,9 +102,9 @@ struct Writer {
     node: String,
     /// The status that was last written to the API server.
     written: Option<NodeBackupStatus>,
-    /// The object of the events.
+    /// The object that events refer to.
     object: Option<ObjectReference>,
-    /// The number of backups removed for space that had an event.
+    /// The number of removals for space that have been published as events.
     published_given_up: u64,
 }
 
@@ -182,8 +182,8 @@ impl Writer {
     }
 }
 
-/// Whether the written status is still good enough. The change log grows every minute, and reporting
-/// each step would only add writes to etcd.
+/// Returns whether the written status is recent enough. The change log advances every minute, and
+/// reporting each step would only add writes to etcd.
 fn is_current(written: &NodeBackupStatus, status: &NodeBackupStatus) -> bool {
     let until = |status: &NodeBackupStatus| status.change_log.as_ref()?.until.clone();
     let time = |status| until(status)?.parse::<jiff::Timestamp>().ok();
@@ -225,12 +225,12 @@ fn news(before: Option<&NodeBackupStatus>, now: &NodeBackupStatus) -> Option<New
     }
 }
 
-/// The same for copies off the cluster.
+/// Returns the event to publish when uploads start failing or recover.
 fn news_of_copies(before: Option<&NodeBackupStatus>, now: &NodeBackupStatus) -> Option<News> {
     let problem = |status: &NodeBackupStatus| status.offsite.clone()?.problem;
     let copies = now.offsite.as_ref()?;
     match (before.and_then(problem), &copies.problem) {
-        // The text can have a time or a number in it.
+        // The message may contain a time or a count, so a different text is not a new failure.
         (Some(_), Some(_)) | (None, None) => None,
         (None, Some(problem)) => Some(News::Failed(problem.clone())),
         (Some(_), None) => {
@@ -241,7 +241,7 @@ fn news_of_copies(before: Option<&NodeBackupStatus>, now: &NodeBackupStatus) -> 
     }
 }
 
-/// The same for copies that the store has lost. They do not come back.
+/// Returns the event to publish when off-site backups are lost. There is no recovery event.
 fn news_of_lost(before: Option<&NodeBackupStatus>, now: &NodeBackupStatus) -> Option<News> {
     let lost = |status: &NodeBackupStatus| status.offsite.clone()?.lost;
     let is_new = before.and_then(lost).is_none();
@@ -269,7 +269,7 @@ fn status(state: &ServerState) -> NodeBackupStatus {
         change_log: change_log(&view),
         unreadable: signed(view.kept.unreadable.len() as u64),
         backups: view.kept.listed().map(entry).collect(),
-        // Another process reports it.
+        // Another process reports the volume's status.
         volume: None,
         offsite: offsite(&view),
         next_upgrade: next_upgrade(&view),
@@ -331,7 +331,8 @@ fn other_etcd(etcd: &OtherEtcd) -> OtherEtcdStatus {
         name: etcd.name.clone(),
         last_verified: etcd.newest.as_ref().map(entry),
         kept: signed(etcd.kept),
-        // Without a backup it is stale after its first failure: the main etcd has one by then.
+        // An instance without backups is stale after its first failure, because the main instance
+        // has been backed up by then.
         stale: match etcd.freshness {
             Some(Freshness::Stale { .. }) => true,
             Some(_) => etcd.newest.is_none() && etcd.problem.is_some(),
@@ -341,7 +342,7 @@ fn other_etcd(etcd: &OtherEtcd) -> OtherEtcdStatus {
     }
 }
 
-/// The role of the node's etcd member, from the result of the last run.
+/// Infers the role of the node's etcd member from the last backup run.
 fn member(view: &ServerStatus) -> NodeMember {
     match view.attempts.reason {
         Some(Reason::Learner) => NodeMember::Learner,
@@ -362,10 +363,10 @@ fn attempt(view: &ServerStatus) -> Option<Attempt> {
     })
 }
 
-/// The CRD does not allow more.
+/// The limit set by the CRD.
 const FORMER_CLUSTERS: usize = 8;
 
-/// Everything else is more urgent.
+/// Returns the notice of a recent reset or restore, which ranks below actual failures.
 fn cluster_changed(view: &ServerStatus) -> Option<String> {
     let former = view.kept.cluster_changed(Timestamp::now())?;
     Some(format!(
@@ -390,14 +391,14 @@ fn problem(view: &ServerStatus) -> Option<String> {
     if let Plan::Off(why) = &view.plan {
         return Some(short(why.clone()));
     }
-    // Everything else is a consequence of the restore.
+    // Any other problem is a consequence of the unfinished restore.
     if let Some(waits) = &view.kept.waits {
         return Some(short(waits.clone()));
     }
     let kept = view.kept.problem.clone();
     kept.or(view.attempts.problem.clone())
         .or_else(|| not_restorable_problem(view))
-        // It explains why etcd remains nearly full.
+        // This explains why etcd remains nearly full, so it precedes the space warning.
         .or_else(|| view.defragmentation.problem.clone())
         .or_else(|| view.space_warning())
         .or(view.kept.in_memory.clone())
@@ -422,7 +423,7 @@ fn other_etcd_problem(view: &ServerStatus) -> Option<String> {
     })
 }
 
-/// What can stay for weeks must not hide anything else.
+/// Returns a problem that can last for weeks. It ranks last so that it hides no other.
 fn lasting_problem(view: &ServerStatus) -> Option<String> {
     let found = view.next_upgrade.as_ref();
     let wrong_token = found.and_then(|found| found.wrong_token.clone());
@@ -472,7 +473,7 @@ fn unreadable_problem(view: &ServerStatus) -> Option<String> {
     ))
 }
 
-/// Limits the length of a string in a `NodeBackup`, so that the object has a limit, too.
+/// Truncates a string to bound the size of the `NodeBackup`.
 fn short(text: String) -> String {
     const MAX_CHARS: usize = 1024;
     if text.chars().count() <= MAX_CHARS {
@@ -481,7 +482,7 @@ fn short(text: String) -> String {
     text.chars().take(MAX_CHARS).chain(['…']).collect()
 }
 
-/// The newest proven backups of a repository as they are in a `NodeBackup`, and the number of all.
+/// Returns the newest verified backups as `NodeBackup` entries, and the total number verified.
 pub(crate) fn newest_entries(entries: &[Entry]) -> (Vec<NodeBackupEntry>, i64) {
     let proven = || {
         let proven = |entry: &&Entry| entry.candidate().is_some_and(|found| found.verified);
@@ -498,7 +499,7 @@ pub(crate) fn newest_entries(entries: &[Entry]) -> (Vec<NodeBackupEntry>, i64) {
 }
 
 fn entry(kept: &RetainedBackup) -> NodeBackupEntry {
-    // Records are read from a disk, so their strings could have any length.
+    // Metadata comes from disk, so its strings can have any length.
     const MAX_CHARS: usize = 253;
     let short = |text: &str| text.chars().take(MAX_CHARS).collect::<String>();
     let record = &kept.record;
