@@ -90,9 +90,7 @@ impl EntryStatus {
             Kind::Backup(backup) if backup.record.damage.is_some() => {
                 "disk corruption detected in backup"
             }
-            Kind::Backup(backup) if backup.record.incomplete.is_some() => {
-                "records are missing from backup"
-            }
+            Kind::Backup(backup) if backup.record.incomplete.is_some() => "incomplete backup",
             Kind::Backup(_) => "cannot restore backup",
             _ => "cannot read backup",
         };

@@ -10,7 +10,7 @@ use disk::progress::Monitor;
 use std::path::{Path, PathBuf};
 
 /// `restore` never starts another program.
-const NO_REPLAY: &str = "`restore` cannot replay the WAL because that requires starting etcd; use \
+const NO_REPLAY: &str = "this requires starting etcd, which `restore` does not do; use \
     `etcd-lifeboat cluster-restore --newest` instead";
 
 /// The source of the best recovery option.

@@ -14,9 +14,9 @@ pub enum RemoteError {
     NoBackups,
     #[error("{}", Vec::from_iter(.0.iter().map(ToString::to_string)).join("\n"))]
     AllNodesFailed(Vec<NodeFailure>),
-    #[error("the node returned no data")]
+    #[error("the node returned no space usage data")]
     NoUsageData,
-    #[error("the nodes returned no data")]
+    #[error("no node returned an upgrade check result")]
     NoUpgradeData,
 }
 
