@@ -1,9 +1,8 @@
-//! The `etcd-lifeboat` binary, which is also the kubectl plugin.
-//!
-//! This file parses the command line and dispatches to the modules in `commands`. A renamed command
-//! keeps its released name as a hidden alias.
+//! Parses the command line of `etcd-lifeboat`, which is also the kubectl plugin, and runs the
+//! command. A renamed command keeps its released name as a hidden alias.
 //!
 //! - `cli`: shared flags, grouped help, output, color and prompts.
+//! - `commands`: the subcommands.
 
 mod cli;
 mod commands;
@@ -109,14 +108,14 @@ enum Command {
 }
 
 impl Command {
-    /// How much memory the command needs beside a server. `None` for servers, and for commands that
-    /// do not work on a node's backups.
+    /// Returns how much memory the command needs when it runs next to a server. `None` for servers,
+    /// and for commands that do not work on a node's backups.
     fn weight(&self) -> Option<Weight> {
         match self {
             Command::BackupServer(_) => None,
             #[cfg(feature = "kubernetes")]
             Command::VolumeServer(_) => None,
-            // `space` is needed in an emergency, so it waits only to find out what fills etcd.
+            // `space` is needed in emergencies, so it waits its turn only to analyze etcd's usage.
             Command::Hold(_)
             | Command::List(_)
             | Command::Logbook(_)
@@ -126,8 +125,8 @@ impl Command {
         }
     }
 
-    /// Whether the command works on a node's files and never starts another program. Other commands may start one: a
-    /// kubeconfig can name a credentials plugin.
+    /// Returns whether the command works on a node's files and never starts another program. Other
+    /// commands may start one, such as a kubeconfig's credential plugin.
     fn is_for_a_node(&self) -> bool {
         match self {
             Command::Backup(_)
@@ -151,7 +150,7 @@ impl Command {
             Command::VolumeServer(_) => true,
             #[cfg(feature = "offsite")]
             Command::Offsite(_) => true,
-            // It starts etcd, which replays a log.
+            // `cluster-restore` starts etcd to replay a log.
             Command::ClusterRestore(_)
             | Command::Completions(_)
             | Command::ManPages(_)
@@ -221,7 +220,6 @@ Examples:
     Version,
 }
 
-/// Whether the program was started as a kubectl plugin.
 #[cfg(feature = "kubernetes")]
 fn is_plugin() -> bool {
     let name = std::env::args_os().next().unwrap_or_default();
@@ -331,8 +329,8 @@ fn print_version(command: &clap::Command) -> anyhow::Result<u8> {
     Ok(exit_code::DONE)
 }
 
-/// A reader keeps every segment of the change log open, so that a merge cannot remove it. After a
-/// burst of changes, there can be more segments than the usual soft limit of 1,024 files.
+/// Raises the soft limit on open files. A reader keeps every change log segment open so that a
+/// merge cannot remove it, and a burst of changes can exceed the usual limit of 1,024.
 fn raise_open_files_limit() {
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = limit.maximum;

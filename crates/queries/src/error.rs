@@ -12,7 +12,6 @@ use std::path::PathBuf;
 
 pub(crate) type Result<T, E = QueryError> = std::result::Result<T, E>;
 
-/// Why a query on a backup directory or snapshot failed.
 #[derive(Debug, thiserror::Error)]
 pub enum QueryError {
     #[error(transparent)]

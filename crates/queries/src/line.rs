@@ -11,22 +11,22 @@ use std::collections::BTreeSet;
 use text::escape::{counted, one_line};
 use upgrade_check::Answer;
 
-/// Starts the messages that show that a command is alive. `kubectl lifeboat` passes them on.
+/// The prefix of progress messages, which `kubectl lifeboat` passes through.
 pub const PROGRESS_PREFIX: &str = "still ";
-/// The end of the error of `get` for a named object. `kubectl lifeboat` recognizes it.
+/// The suffix of `get`'s error for a missing object. `kubectl lifeboat` matches on it.
 pub(crate) const DID_NOT_EXIST: &str = "did not exist then";
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Line {
-    /// First: of which moment everything after it is.
+    /// The first line: the point in time that the remaining lines describe.
     AsOf {
         revision: i64,
         at: Option<Timestamp>,
-        /// Which earlier life of the cluster it is of, if not of the running one.
+        /// The earlier incarnation that the state belongs to, if not the current one.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         life: Option<String>,
-        /// Why the state at the requested time is unknown, if this is only the last one before it.
+        /// The reason why the requested time is not covered, if an earlier state is returned.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         unrecorded: Option<String>,
         /// The node's warning that it lacks the newest changes, which the plugin repeats.
@@ -41,29 +41,27 @@ pub enum Line {
     },
     /// An object whose value cannot be shown.
     Unreadable { name: String, reason: String },
-    /// Objects whose state at that moment is unknown.
+    /// Objects whose state at that time is unknown.
     Unsure { names: Vec<String>, count: u64 },
-    /// Changes of keys that begin with one of these are missing near that moment, so objects can be missing here.
+    /// Changes under these key prefixes were not recorded around that time, so objects may be
+    /// missing.
     Incomplete { of: Vec<String> },
-    /// A change of an object.
     Event(Event),
     /// Changes between these times are missing.
     Gap {
         from: Timestamp,
         to: Timestamp,
-        /// The life of the cluster that ended here, if another one began.
+        /// The incarnation that ended here, if a new one began.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         ended: Option<String>,
     },
-    /// What fills etcd.
     Top(Top),
-    /// What breaks the next upgrade.
     UpgradeCheck(Box<Answer>),
-    /// Last: from when to when changes are known.
+    /// The last line: the period that the change log covers.
     Reach {
         since: Timestamp,
         until: Timestamp,
-        /// Older changes that are not shown, because there are more than a person has asked for.
+        /// The number of older changes omitted because of the requested limit.
         #[serde(default, skip_serializing_if = "is_zero")]
         left_out: u64,
     },
@@ -74,25 +72,25 @@ fn is_zero(number: &u64) -> bool {
     *number == 0
 }
 
-/// The warning for an answer that is older than the requested time.
+/// Formats the warning for a result that is older than the requested time.
 pub fn earlier_state(why: &str) -> String {
     let why = one_line(why);
     format!("warning: {why}; showing the closest earlier state instead")
 }
 
-/// An object's name in a [`Line`].
+/// Formats an object's name for a [`Line`].
 pub(crate) fn name_of(object: &Object) -> String {
     let namespace = object.namespace.as_ref();
     let namespace = namespace.map_or_else(String::new, |namespace| format!("{namespace}/"));
     let resource = match object.resource.as_str() {
-        // As etcd has them.
+        // etcd stores Services under `services/specs`.
         "specs" => "services",
         resource => resource,
     };
     format!("{resource} {namespace}{}", object.name)
 }
 
-/// An object name from a [`Line`], such as `minions node1`, with the resource as kubectl names it.
+/// Converts an object name from a [`Line`], such as `minions node1`, to kubectl's resource name.
 pub fn display_name(name: &str) -> String {
     match name.split_once(' ') {
         Some((resource, rest)) => format!("{} {rest}", kubectl_name(resource)),
@@ -100,7 +98,7 @@ pub fn display_name(name: &str) -> String {
     }
 }
 
-/// The message for a [`Line::Unsure`].
+/// Formats the message for a [`Line::Unsure`].
 pub fn unknown_state(names: &[String], count: u64) -> String {
     let names: Vec<_> = names.iter().map(|name| display_name(name)).collect();
     format!(
@@ -111,14 +109,14 @@ pub fn unknown_state(names: &[String], count: u64) -> String {
     )
 }
 
-/// Why objects can be missing.
+/// Formats the message for a [`Line::Incomplete`].
 pub fn incomplete(of: &[String]) -> String {
     let kind = |prefix: &str| {
         let path = prefix.trim_end_matches('/');
         path.rsplit('/').next().map(kubectl_name)
     };
     let kinds: BTreeSet<_> = of.iter().filter_map(|prefix| kind(prefix)).collect();
-    // An empty prefix is that of all keys.
+    // An empty prefix matches all keys.
     let of = match kinds.contains("") {
         true => String::new(),
         false => format!(" to {}", Vec::from_iter(kinds).join(", ")),
@@ -130,19 +128,19 @@ pub fn incomplete(of: &[String]) -> String {
     )
 }
 
-/// A change of an object.
+/// A change to an object.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Event {
     pub name: String,
     pub revision: i64,
     pub at: Option<Timestamp>,
-    /// Whether it was made then. Otherwise it was made at the latest then.
+    /// Whether `at` is the exact time of the change rather than an upper bound.
     pub is_exact: bool,
-    /// The program that made it.
+    /// The client that made the change.
     pub by: Option<String>,
-    /// Such as `created`.
+    /// The type of change, such as `created`.
     pub what: String,
-    /// Why it is unreadable.
+    /// The reason why the object is unreadable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -150,12 +148,12 @@ pub struct Event {
 }
 
 impl Line {
-    /// How much it says is missing. Another node can have that.
+    /// Scores how much data this line reports as missing. Another node may have that data.
     #[cfg(feature = "kubernetes")]
     pub(crate) fn missing(&self) -> u64 {
         match self {
             Line::Unsure { count, .. } => *count,
-            // A gap has a known end, but a node that is cut off can be hours behind.
+            // A gap has a known end, but a partitioned node can be hours behind.
             Line::AsOf {
                 outdated: Some(_), ..
             } => 2,
@@ -165,7 +163,7 @@ impl Line {
         }
     }
 
-    /// Its place in a list of events.
+    /// Returns the line's sort key in a list of events.
     pub(crate) fn at(&self) -> Option<(Timestamp, i64)> {
         match self {
             Line::Event(event) => Some((event.at?, event.revision)),
@@ -175,10 +173,10 @@ impl Line {
     }
 }
 
-/// The objects of a kind in a namespace.
+/// The storage used by one resource type in one namespace.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Used {
-    /// Which API server has them, if its prefix is not the usual one.
+    /// The API server's etcd prefix, if it is not the default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub etcd_prefix: Option<String>,
     pub resource: String,
@@ -186,10 +184,10 @@ pub struct Used {
     pub namespace: Option<String>,
     pub objects: u64,
     pub bytes: u64,
-    /// Since `since`.
+    /// The number of changes since [`Top::since`].
     pub changes: u64,
     pub changed_bytes: u64,
-    /// The program that has made most of the changes.
+    /// The client that made the most changes.
     pub writer: Option<String>,
 }
 
@@ -197,24 +195,23 @@ pub struct Used {
 pub struct Top {
     pub since: Timestamp,
     pub until: Timestamp,
-    /// Nodes with an older version do not send it.
+    /// Older nodes omit this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub database: Option<Fill>,
     pub all: Vec<Used>,
 }
 
-/// How full the database of etcd is.
+/// The size, quota and growth of the etcd database.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fill {
-    /// The size of the database.
     pub bytes: u64,
-    /// Missing if etcd has no limit, or if it is unknown.
+    /// Omitted if etcd has no quota or the quota is unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub quota_bytes: Option<u64>,
-    /// Nodes with an older version do not send it.
+    /// Older nodes omit this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub space: Option<SpaceRecord>,
-    /// Missing if there is no backup that is old enough to compare with.
+    /// Omitted if no backup is old enough to compare with.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub growth: Option<Growth>,
 }

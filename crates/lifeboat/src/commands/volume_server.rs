@@ -1,4 +1,4 @@
-//! `etcd-lifeboat volume-server`: the command in the pod of a node's volume.
+//! Implements `etcd-lifeboat volume-server`, which runs in the pod that mounts a node's volume.
 
 use crate::cli::exit_code;
 use crate::cli::flags::retention::{RetentionArgs, Type};
@@ -90,7 +90,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             Outcome::CopyFailed => exit_code::FAILED,
         })
     });
-    // A copy that waits for a hanging disk must not keep the process alive.
+    // A copy that is blocked on a hung disk must not keep the process alive.
     runtime.shutdown_timeout(Duration::from_millis(200));
     code
 }

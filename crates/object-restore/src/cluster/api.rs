@@ -9,19 +9,17 @@ use kube::core::Request;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-/// Who owns the fields that this command writes.
 pub(super) const FIELD_MANAGER: &str = "etcd-lifeboat";
 
-/// Whether the API server writes an object, or only says what it would do.
+/// Selects between a real write and a server-side dry run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum How {
     Write,
     Try,
-    /// It also refuses fields that it does not know. Otherwise it leaves them out without a word.
+    /// A dry run that rejects unknown fields instead of silently dropping them.
     TryStrictly,
 }
 
-/// A kind as the API server serves it.
 #[derive(Debug, Clone)]
 struct Served {
     plural: String,
@@ -31,7 +29,7 @@ struct Served {
 /// A client that discovers and caches the kinds that the API server serves.
 pub struct Api {
     client: Client,
-    /// The kinds of each version that was asked for.
+    /// The discovered kinds, by API version.
     versions: BTreeMap<String, BTreeMap<String, Served>>,
 }
 
@@ -78,7 +76,7 @@ impl Api {
         }
     }
 
-    /// After a CRD was created, there are more kinds.
+    /// Clears the discovery cache. Call this after creating a CRD.
     pub(super) fn forget_kinds(&mut self) {
         self.versions.clear();
     }
@@ -111,7 +109,8 @@ impl Api {
         Ok(self.versions.get(api_version).unwrap_or(&NONE))
     }
 
-    /// Where the objects of this kind are. A version that is not served any more is replaced by the one that the API server prefers.
+    /// Returns the URL path of the object's collection. If its API version is not served, switches
+    /// the object to the preferred version.
     async fn place(&mut self, object: &mut Value) -> Result<String, kube::Error> {
         let (mut api_version, kind) = (
             text(object, "apiVersion").to_string(),
@@ -145,7 +144,6 @@ impl Api {
         })
     }
 
-    /// The object as it is now. `None` if it does not exist.
     pub(super) async fn get(&mut self, object: &Value) -> Result<Option<Value>, kube::Error> {
         let mut object = object.clone();
         let place = match self.place(&mut object).await {
@@ -161,14 +159,14 @@ impl Api {
         }
     }
 
-    /// All objects of a kind in a namespace. None if there is no such kind.
+    /// Lists the objects of a kind in a namespace. The list is empty if the kind is not served.
     pub(super) async fn list_in(
         &mut self,
         namespace: &str,
         api_version: &str,
         kind: &str,
     ) -> Result<Vec<Value>, kube::Error> {
-        // Who may list only some kinds is refused also for those that do not exist.
+        // Check discovery first: restricted users get 403 even for kinds that do not exist.
         let Some(served) = self.kinds(api_version).await?.get(kind).cloned() else {
             return Ok(Vec::new());
         };
@@ -177,7 +175,7 @@ impl Api {
         self.list(&path, api_version, kind).await
     }
 
-    /// All objects of a kind, with their version and kind, which lists leave out.
+    /// Lists objects and fills in `apiVersion` and `kind`, which list items omit.
     pub(super) async fn list(
         &self,
         path: &str,
@@ -208,7 +206,7 @@ impl Api {
     ) -> Result<Value, kube::Error> {
         if how == How::TryStrictly {
             let uri = format!("{}&fieldValidation=Strict", request.uri());
-            // It was valid before.
+            // Appending a parameter keeps the URI valid.
             if let Ok(uri) = uri.parse() {
                 *request.uri_mut() = uri;
             }
@@ -235,7 +233,7 @@ impl Api {
             .await
     }
 
-    /// Changes some fields of an object.
+    /// Applies a JSON merge patch.
     pub(super) async fn patch(
         &mut self,
         object: &Value,
@@ -254,7 +252,7 @@ impl Api {
             .await
     }
 
-    /// Gives an object a status. Without a resource of its own for it, the status is a field like others.
+    /// Sets the status through the status subresource, or as a plain field if there is none.
     pub(super) async fn set_status(
         &mut self,
         object: &Value,
@@ -277,7 +275,7 @@ impl Api {
         }
     }
 
-    /// Deletes an object, if it is still the one that was read. What it owns goes with it.
+    /// Deletes an object and its dependents, unless it has changed since it was read.
     pub(super) async fn delete(&mut self, live: &Value) -> Result<(), kube::Error> {
         let mut object = live.clone();
         let place = self.place(&mut object).await?;

@@ -1,4 +1,4 @@
-//! Applies a restore plan. Objects that fail are retried at the end, when their dependencies exist.
+//! Applies a restore plan. Failed objects are retried at the end, once their dependencies exist.
 
 use super::api::{Api, FIELD_MANAGER};
 use super::event::{Change, Event, Sink};
@@ -19,12 +19,12 @@ const ASK_AGAIN_AFTER: Duration = Duration::from_millis(500);
 pub struct Outcome {
     pub created: usize,
     pub changed: usize,
-    /// What could not be done, and why.
+    /// The objects that failed, each with the reason.
     pub failed: Vec<(Id, String)>,
     pub has_undo_file: bool,
 }
 
-/// An object that only names one that exists.
+/// Returns the item's object, or a stub that only identifies it if the item has none.
 fn named(item: &Item) -> Value {
     match &item.object {
         Value::Null => {
@@ -41,7 +41,7 @@ fn named(item: &Item) -> Value {
 
 async fn new(api: &mut Api, item: &Item) -> Result<Written, kube::Error> {
     match create(api, &item.object, false).await {
-        // A new namespace has it at once.
+        // A new namespace gets its default ServiceAccount immediately.
         Err(error) if status_of(&error) == 409 && item.id.kind == "ServiceAccount" => {
             change(api, &item.object, &account_patch(&item.object)).await
         }
@@ -90,7 +90,7 @@ async fn one(
     }
 }
 
-/// The kinds that a CRD defines can be created as soon as the API server serves them.
+/// Waits until the API server serves the kind that `crd` defines.
 async fn wait_for_crd(api: &mut Api, crd: &Value) {
     let deadline = tokio::time::Instant::now() + CRD_WITHIN;
     while tokio::time::Instant::now() < deadline {
@@ -149,7 +149,7 @@ pub async fn apply(api: &mut Api, plan: &Plan, address: &str, sink: Sink<'_>) ->
         )
         .await;
         if taken.is_err() {
-            // The first error is the cause more often.
+            // The first error is more likely to be the root cause.
             outcome
                 .failed
                 .push((item.id.clone(), api_error_message(&first)));
@@ -221,7 +221,8 @@ async fn take(
     Ok(())
 }
 
-/// Gives a new object its owners, by their new uids, those who own its fields, and its old status. Returns it, if only we have changed it.
+/// Restores a new object's owner references (with the new UIDs), managed fields and status. Returns
+/// the object, unless another client has modified it.
 async fn remember(
     api: &mut Api,
     item: &Item,
@@ -247,13 +248,14 @@ async fn remember(
         (done, _) => done,
     };
     match done {
-        // A controller has deleted it again, as it does with some.
+        // A controller has already deleted it, which is normal for some objects.
         Err(error) if status_of(&error) == 404 => Ok(None),
         done => done,
     }
 }
 
-/// Controllers and people can write to the object since it came back. What they wrote stays.
+/// Sets owner references and managed fields, preserving what other clients have written since the
+/// object was created.
 async fn give_metadata(
     api: &mut Api,
     item: &Item,
@@ -268,7 +270,7 @@ async fn give_metadata(
             let fields = with_old_writers(&item.managed_fields, &live, FIELD_MANAGER);
             metadata.insert("managedFields".into(), fields.into());
         }
-        // A controller can have taken it over meanwhile.
+        // A controller may have adopted the object in the meantime.
         if !owners.is_empty() && live.pointer("/metadata/ownerReferences").is_none() {
             metadata.insert("ownerReferences".into(), owners.clone().into());
         }
@@ -291,7 +293,8 @@ async fn give_metadata(
     }
 }
 
-/// The uid of the owner that exists now. `None` if it is gone: then the garbage collector would delete the object.
+/// Returns the owner's current UID, or `None` if the owner is gone. A dangling reference would make
+/// the garbage collector delete the object.
 async fn uid_of_owner(
     api: &mut Api,
     item: &Item,

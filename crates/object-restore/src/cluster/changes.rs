@@ -3,19 +3,19 @@
 use crate::plan::{Id, Kept};
 use kubernetes_objects::FieldChange;
 
-/// It repeats the other fields.
+/// This annotation duplicates the other fields.
 const LAST_APPLIED: &str = "metadata.annotations[kubectl.kubernetes.io/last-applied-configuration]";
 
-/// What a plan does to an object that exists.
+/// The changes that a plan makes to an existing object.
 pub struct Changes {
     pub id: Id,
     pub fields: Vec<FieldChange>,
-    /// What stays, because a program decides about it.
+    /// The fields that are left unchanged because a controller owns them.
     pub kept: Vec<Kept>,
 }
 
 impl Changes {
-    /// The fields for one row of a table.
+    /// Summarizes the changed fields for a table row.
     #[must_use]
     pub fn summary(&self) -> String {
         const NAMED: usize = 3;
@@ -32,7 +32,7 @@ impl Changes {
         format!("updates {}{more}", names.join(", "))
     }
 
-    /// The changed fields, without one that only repeats the others.
+    /// Returns the changed fields, omitting the last-applied annotation unless it is the only one.
     #[must_use]
     pub fn shown_fields(&self) -> Vec<&FieldChange> {
         let is_other = |change: &&FieldChange| change.field != LAST_APPLIED;

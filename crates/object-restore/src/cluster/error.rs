@@ -1,4 +1,4 @@
-//! Errors that stop a restore or an undo.
+//! Defines the errors that stop a restore or an undo.
 
 use super::history::HistoryError;
 use cluster_client::api_error_message;
@@ -7,7 +7,6 @@ use text::time::local;
 use std::io;
 use std::path::PathBuf;
 
-/// Why a restore or an undo cannot continue.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("cannot read live objects from the cluster: {}", api_error_message(.0))]
@@ -33,7 +32,7 @@ impl Error {
     }
 }
 
-/// Why an undo file cannot be written or used.
+/// An error in writing or using an undo file.
 #[derive(Debug, thiserror::Error)]
 pub enum UndoFileError {
     #[error("HOME is not set")]

@@ -1,4 +1,4 @@
-//! Events that a restore or an undo reports while it runs.
+//! Defines the events that a restore or an undo reports while it runs.
 
 use super::error::UndoFileError;
 use crate::plan::Id;
@@ -12,7 +12,6 @@ use text::shell::ShellCommand;
 /// Receives events as they happen.
 pub type Sink<'s> = &'s dyn Fn(Event<'_>);
 
-/// What was done to an object.
 #[derive(Debug, Clone, Copy)]
 pub enum Change {
     Created,
@@ -25,7 +24,7 @@ pub enum Change {
 #[derive(Clone, Copy)]
 pub enum Event<'e> {
     Changed(Change, &'e Id),
-    /// An object was written, but differs from the plan in this way.
+    /// An object was written, but differs from the plan as described.
     Adjusted(&'e Id, &'e str),
     /// A volume is about to be deleted, and `command` would retain it.
     VolumeAtRisk {

@@ -1,13 +1,12 @@
-//! Defines the queries about past objects that a restore needs answered.
+//! Defines the queries about past objects that a restore depends on.
 
 use jiff::Timestamp;
 use kubernetes_objects::FieldChange;
 use serde_json::Value;
 
-/// Why a query failed.
 pub type HistoryError = Box<dyn std::error::Error + Send + Sync>;
 
-/// The past of a cluster. `what` selects objects as the arguments of `kubectl get` do.
+/// A source of past object states. `what` selects objects like the arguments of `kubectl get`.
 pub trait History {
     /// Returns objects as they were at a point in time.
     fn get(
@@ -24,11 +23,10 @@ pub trait History {
         namespace: Option<&str>,
     ) -> impl Future<Output = Result<Log, HistoryError>>;
 
-    /// Returns the space that is left in etcd, if it is known.
+    /// Returns the free space in etcd, if known.
     fn free_bytes(&self) -> impl Future<Output = Option<u64>>;
 }
 
-/// Which state of an object to read.
 #[derive(Debug, Clone, Copy)]
 pub enum PointInTime {
     Latest,
@@ -37,17 +35,17 @@ pub enum PointInTime {
     BeforeDeletion,
 }
 
-/// The answer to [`History::get`].
+/// The result of [`History::get`].
 pub struct Found {
     pub objects: Vec<Value>,
-    /// What could not be read.
+    /// Messages about anything that could not be read.
     pub problems: Vec<String>,
 }
 
-/// The answer to [`History::log`].
+/// The result of [`History::log`].
 #[derive(Default)]
 pub struct Log {
-    /// How far back the change log reaches.
+    /// The start of the change log.
     pub since: Option<Timestamp>,
     /// The changes, newest first.
     pub entries: Vec<LogEntry>,
@@ -58,7 +56,7 @@ pub struct LogEntry {
     /// The kind and the name, separated by a space.
     pub name: String,
     pub at: Option<Timestamp>,
-    /// Such as `deleted`.
+    /// The type of change, such as `deleted`.
     pub what: String,
     pub fields: Vec<FieldChange>,
 }

@@ -13,7 +13,8 @@ use std::time::Duration;
 const NAMESPACE_WITHIN: Duration = Duration::from_secs(60);
 const ASK_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
-/// Which of these objects exist, and all PersistentVolumes. Objects that the person may not read are removed, and named.
+/// Returns the live counterparts of `past`, and all PersistentVolumes. Objects that the user may
+/// not read are removed from `past` and reported in the returned messages.
 pub(super) async fn read_live(
     api: &mut Api,
     past: &mut Vec<Value>,
@@ -32,7 +33,6 @@ pub(super) async fn read_live(
                 let found = namespace(api, &id.namespace).await?;
                 namespaces.insert(id.namespace.clone(), found.is_some());
             }
-            // Nothing exists in a namespace that does not exist.
             if namespaces.get(&id.namespace) == Some(&false) {
                 continue;
             }
@@ -53,12 +53,12 @@ pub(super) async fn read_live(
         format!("{objects} skipped: you do not have read permission")
     });
     let forbidden = forbidden.collect();
-    // After the wait for a namespace: its volumes can be gone by then.
+    // List volumes after waiting for namespaces, because they may be deleted during the wait.
     let volumes = api
         .list("/api/v1/persistentvolumes", "v1", "PersistentVolume")
         .await;
     let volumes = match volumes {
-        // Many people may change a ConfigMap, and not look at the disks of the cluster.
+        // Many users may edit a ConfigMap but not list PersistentVolumes.
         Err(error) if status_of(&error) == 403 && !past.iter().any(needs_volumes) => Vec::new(),
         volumes => volumes.map_err(Error::read_live)?,
     };
@@ -70,7 +70,7 @@ pub(super) async fn read_live(
     Ok((live, forbidden))
 }
 
-/// Whether an object is a volume, or may use one.
+/// Returns whether an object is a volume or may use one.
 fn needs_volumes(object: &Value) -> bool {
     let id = Id::of(object);
     let has_pods = ["/spec/template", "/spec/jobTemplate", "/spec/containers"];
@@ -83,12 +83,12 @@ fn named(name: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}})
 }
 
-/// Whether there is such a namespace, as far as the API server says it.
+/// Returns `false` only if the API server confirms that the namespace does not exist.
 pub async fn has_namespace(api: &mut Api, name: &str) -> bool {
     !matches!(api.get(&named(name)).await, Ok(None))
 }
 
-/// The namespace, when it is not being deleted any more.
+/// Reads a namespace. If it is terminating, waits for the deletion to finish.
 async fn namespace(api: &mut Api, name: &str) -> Result<Option<Value>, Error> {
     let wanted = named(name);
     let deadline = tokio::time::Instant::now() + NAMESPACE_WITHIN;
@@ -120,13 +120,13 @@ async fn namespace(api: &mut Api, name: &str) -> Result<Option<Value>, Error> {
     }
 }
 
-/// What decides how many pods a workload has.
+/// The kinds that control a workload's replica count.
 const SCALERS: [(&str, &str); 2] = [
     ("autoscaling/v2", "HorizontalPodAutoscaler"),
     ("keda.sh/v1alpha1", "ScaledObject"),
 ];
 
-/// Adds the claims and scalers of the namespaces that exist and get workloads.
+/// Adds the PVCs and autoscalers of existing namespaces into which workloads are restored.
 async fn add_neighbors(
     api: &mut Api,
     past: &[Value],
@@ -151,7 +151,7 @@ async fn add_neighbors(
         for (version, kind) in SCALERS {
             match api.list_in(&namespace, version, kind).await {
                 Ok(scalers) => found.extend(scalers),
-                // Many people may change workloads, and not these.
+                // Many users may edit workloads but not list autoscalers.
                 Err(error) => sink(Event::ScalersUnknown {
                     kind,
                     namespace: &namespace,
@@ -164,7 +164,7 @@ async fn add_neighbors(
     Ok(())
 }
 
-/// The applications of Argo CD that the person may read.
+/// Lists Argo CD Applications. Returns an empty list if they cannot be read.
 pub async fn argo_applications(api: &mut Api, sink: Sink<'_>) -> Vec<Value> {
     let (version, kind) = ("argoproj.io/v1alpha1", "Application");
     let all = api.list("/apis/argoproj.io/v1alpha1/applications", version, kind);
@@ -179,7 +179,7 @@ pub async fn argo_applications(api: &mut Api, sink: Sink<'_>) -> Vec<Value> {
     }
 }
 
-/// Such as `1 Event`, `2 Ingresses` or `3 NetworkPolicies`.
+/// Formats a count and a kind, such as `1 Event`, `2 Ingresses` or `3 NetworkPolicies`.
 #[must_use]
 pub fn counted_kind(count: usize, kind: &str) -> String {
     let ends_with = |endings: &[&str]| endings.iter().any(|ending| kind.ends_with(ending));

@@ -5,7 +5,7 @@ use crate::plan::{Action, Id, Item, Plan, without_old_life};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// Removes what the cluster has given to an object: it gives others to a new one.
+/// Removes values that the cluster assigned and would assign afresh to a new object.
 fn without_given(object: &mut Value) {
     const ANNOTATIONS: [&str; 2] = [
         "deployment.kubernetes.io/revision",
@@ -42,7 +42,8 @@ fn skipped(id: &Id, reason: Option<&'static str>) -> Manifest {
     }
 }
 
-/// `was` are the objects as they were: the plan has changed some, such as the replicas of a database that waits for its data.
+/// Builds the manifests from `was`, the original objects. The plan's own objects may be edited, for
+/// example to scale down a database that is waiting for its data.
 pub fn manifests(was: Vec<Value>, plan: &Plan, sink: Sink<'_>) -> Vec<Manifest> {
     let was = was.into_iter().map(|object| (Id::of(&object), object));
     let mut was: BTreeMap<_, _> = was.collect();
@@ -59,14 +60,15 @@ pub fn manifests(was: Vec<Value>, plan: &Plan, sink: Sink<'_>) -> Vec<Manifest> 
         let Some(mut object) = was.remove(&item.id) else {
             continue;
         };
-        // Its owner makes it, such as the old ReplicaSets of a Deployment.
+        // The owner recreates such objects, as a Deployment does its ReplicaSets.
         let owners = object.pointer("/metadata/ownerReferences");
         let mut owners = owners.and_then(Value::as_array).into_iter().flatten();
         if owners.any(|owner| owner["controller"] == true) {
             all.push(skipped(&item.id, Some("managed by a controller")));
             continue;
         }
-        // Whoever can read a repository would know a Secret, also years later. And a volume belongs to one claim of one cluster.
+        // A Secret would stay readable in the Git history for years, and a PersistentVolume belongs
+        // to one claim in one cluster.
         if item.id.group.is_empty()
             && ["Secret", "PersistentVolume"].contains(&item.id.kind.as_str())
         {

@@ -25,7 +25,7 @@ pub struct PlanOptions<'o> {
     /// Patch volumes that are about to be deleted, instead of only reporting them. Planning makes
     /// no other change.
     pub retain_volumes: bool,
-    /// Fill [`RestorePlan::originals`].
+    /// Populate [`RestorePlan::originals`].
     pub keep_originals: bool,
 }
 
@@ -36,20 +36,17 @@ pub struct RestorePlan {
     pub live: BTreeMap<Id, Value>,
     /// The past objects, without the plan's edits.
     pub originals: Option<Vec<Value>>,
-    /// What changes in objects that exist.
+    /// The changes to existing objects.
     pub changes: Vec<Changes>,
-    /// How many objects were not validated because their namespace or kind does not exist yet.
+    /// The number of objects not validated because their namespace or kind does not exist yet.
     pub unvalidated: usize,
-    /// What was skipped because the user may not read it.
+    /// Messages about objects that were skipped because the user may not read them.
     pub forbidden: Vec<String>,
     /// Set if the namespace was emptied before it was deleted.
     pub emptied: Option<Warning>,
 }
 
-/// Plans the restore of the objects in `past`.
-///
-/// # Errors
-/// The live objects or the history cannot be read, or a namespace is still terminating.
+/// Plans the restore of the objects in `past`. Fails if a namespace does not finish terminating.
 pub async fn plan_restore(
     api: &mut Api,
     history: &impl History,

@@ -8,11 +8,8 @@ use jiff::Timestamp;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Adds the claims that custom resources had, with their volumes, and their Secrets. Without them, an operator would begin with an empty database, or with a new
-/// password for the old one.
-///
-/// # Errors
-/// The history cannot be read.
+/// Adds the PVCs, volumes and Secrets of custom resources. Without them, an operator would start
+/// with an empty database, or with a new password for the old one.
 pub async fn add_claims(
     history: &impl History,
     past: &mut Vec<Value>,
@@ -28,14 +25,14 @@ pub async fn add_claims(
     for namespace in namespaces {
         let claims = ["statefulsets,persistentvolumeclaims,secrets,persistentvolumes".into()];
         let get = |when| history.get(&claims, Some(&namespace), when);
-        // A second can decide whether a claim had its volume already.
+        // Prefer the revision: a claim may have been bound within the same second.
         let known = match revision {
             Some(revision) => get(PointInTime::Revision(revision)).await.ok(),
             None => None,
         };
         let objects = match known {
             Some(known) => known.objects,
-            // Servers of older versions know only times.
+            // Older servers support only timestamps.
             None => {
                 get(at.map_or(PointInTime::Latest, PointInTime::Time))
                     .await?
@@ -49,7 +46,7 @@ pub async fn add_claims(
             let mut owners = owners.flat_map(|owner| id.owners(owner));
             owners.any(|owner| ids.contains(&owner))
         };
-        // Their claims have no owner.
+        // The claims of a StatefulSet have no owner reference.
         let sets = objects
             .iter()
             .filter(|object| Id::of(object).kind == "StatefulSet" && is_owned(object));
@@ -68,7 +65,9 @@ pub async fn add_claims(
     Ok(())
 }
 
-/// Gives the volumes whose disks can still exist their last policy: a person may have set `Retain` after that moment. What is not known yet is left out.
+/// Gives volumes whose disks may still exist their last known reclaim policy, because an
+/// administrator may have set `Retain` after `at`. Omits a volume whose deletion is not yet in the
+/// change log.
 pub(super) async fn add_last_volumes(
     history: &impl History,
     past: &mut Vec<Value>,
@@ -94,7 +93,7 @@ pub(super) async fn add_last_volumes(
         .since
         .is_some_and(|since| at.is_some_and(|at| at >= since));
     for name in &names {
-        // The newest change is the first one.
+        // Entries are sorted newest first.
         let events = log.entries.iter();
         let events = events.filter(|event| event.name.rsplit(' ').next() == Some(name));
         let events: Vec<_> = events.collect();
@@ -105,7 +104,7 @@ pub(super) async fn add_last_volumes(
         let mut policy = fields
             .filter(|change| change.field == "spec.persistentVolumeReclaimPolicy")
             .find_map(|change| change.to.clone());
-        // The first change in the log does not say what it was.
+        // An object's first change in the log may lack the field differences.
         let is_unsure = events.iter().any(|event| event.what.contains("unknown"));
         if policy.is_none() && is_unsure {
             let last = last_state(history, name).await;
@@ -125,7 +124,7 @@ pub(super) async fn add_last_volumes(
     Ok(())
 }
 
-/// A volume as it was before its deletion. `None` if nobody knows.
+/// Returns a volume as it was just before its deletion, if known.
 async fn last_state(history: &impl History, name: &String) -> Option<Value> {
     let what = volumes([name]);
     let found = history.get(&what, None, PointInTime::BeforeDeletion).await;

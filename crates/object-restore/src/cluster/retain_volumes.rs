@@ -10,7 +10,7 @@ use text::shell::ShellCommand;
 
 const CLAIM: &str = "PersistentVolumeClaim";
 
-/// What saves the disks of claims: a patch for each volume.
+/// Returns each volume that is about to be deleted, with the patch that retains its disk.
 async fn endangered(api: &mut Api, past: &[Value]) -> Result<Vec<(Value, Value)>, kube::Error> {
     let is = |object: &Value, kind: &str| {
         let id = Id::of(object);
@@ -28,7 +28,7 @@ async fn endangered(api: &mut Api, past: &[Value]) -> Result<Vec<(Value, Value)>
             continue;
         };
         for mut claim in api.list_in(&name, "v1", CLAIM).await? {
-            // If it is not marked yet, it will be.
+            // Every claim in a terminating namespace is eventually marked for deletion.
             if let Some(metadata) = claim.get_mut("metadata").and_then(Value::as_object_mut) {
                 metadata.insert("deletionTimestamp".into(), since.clone());
             }
@@ -57,7 +57,7 @@ async fn endangered(api: &mut Api, past: &[Value]) -> Result<Vec<(Value, Value)>
     Ok(patches.collect())
 }
 
-/// Keeps these disks, or says how, if the person has only asked for the plan.
+/// Retains the volumes that are about to be deleted. Without `may_patch`, only reports them.
 pub(super) async fn retain_volumes(
     api: &mut Api,
     past: &[Value],
@@ -89,10 +89,7 @@ pub(super) async fn retain_volumes(
 }
 
 /// Retains the volumes of `namespace` if it is terminating. Call this before reading the history,
-/// which can take minutes. Without `may_patch`, it only reports the volumes.
-///
-/// # Errors
-/// The namespace or its volumes cannot be read.
+/// which can take minutes. Without `may_patch`, only reports the volumes.
 pub async fn retain_volumes_in(
     api: &mut Api,
     namespace: &str,

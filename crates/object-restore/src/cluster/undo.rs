@@ -17,32 +17,30 @@ use std::path::{Path, PathBuf};
 
 const KEEPS_PODS: &str = "replica count left unchanged; adjust it with kubectl scale";
 
-/// An object that the run has changed, with its states around that.
+/// An object that the restore modified, with its states before and after.
 struct Changed {
     done: Done,
     before: Value,
     after: Value,
 }
 
-/// What an undo will do.
 #[derive(Default)]
 pub struct UndoPlan {
     /// When the restore was performed.
     pub restored_at: Timestamp,
-    /// What the restore created. The last one comes first: it can need the others.
+    /// The objects that the restore created, in reverse order so that dependents are deleted first.
     pub delete: Vec<Done>,
     /// The fields that are reverted in each object.
     pub changes: Vec<Changes>,
-    /// What stays, and why.
+    /// The objects that are left in place, each with the reason.
     pub stays: Vec<(Id, String)>,
-    /// What cannot be undone, and why.
+    /// The objects that cannot be undone, each with the reason.
     pub refused: Vec<(Id, String)>,
     change: Vec<Changed>,
     undo_file: PathBuf,
 }
 
 impl UndoPlan {
-    /// The number of objects to revert.
     #[must_use]
     pub fn reverts(&self) -> usize {
         self.change.len()
@@ -54,16 +52,13 @@ impl UndoPlan {
 pub struct UndoOutcome {
     pub deleted: usize,
     pub reverted: usize,
-    /// What was not undone, and why.
+    /// The objects that were not undone, each with the reason.
     pub failed: Vec<(Id, String)>,
     undoing: Undoing,
 }
 
 impl UndoOutcome {
     /// Marks the undo file as undone, unless some objects failed.
-    ///
-    /// # Errors
-    /// The undo file cannot be written.
     pub fn finish(self) -> Result<(), Error> {
         if self.failed.is_empty() {
             self.undoing.end()?;
@@ -72,7 +67,7 @@ impl UndoOutcome {
     }
 }
 
-/// One entry for each object, with its state before the run and after it.
+/// Merges the records of each object into one that spans the entire restore.
 fn joined(all: Vec<Done>) -> Vec<Done> {
     let mut joined: Vec<Done> = Vec::new();
     let mut places: BTreeMap<Id, usize> = BTreeMap::new();
@@ -91,7 +86,7 @@ fn joined(all: Vec<Done>) -> Vec<Done> {
     joined
 }
 
-/// The uids of all that the garbage collector would take a claim with.
+/// Returns the UIDs of all direct and indirect owners of PVCs. Deleting one would cascade to a PVC.
 async fn owners_of_claims(
     api: &mut Api,
     namespaces: &BTreeSet<String>,
@@ -106,7 +101,7 @@ async fn owners_of_claims(
         let namespace = object.pointer("/metadata/namespace").cloned();
         let references = object.pointer("/metadata/ownerReferences");
         for reference in references.and_then(Value::as_array).into_iter().flatten() {
-            // The claim of a pod has data only for the pod.
+            // A PVC that a pod owns holds only ephemeral data.
             let uid = reference.get("uid").and_then(Value::as_str);
             let Some(uid) = uid.filter(|_| reference["kind"] != "Pod") else {
                 continue;
@@ -123,7 +118,7 @@ async fn owners_of_claims(
     Ok(owners)
 }
 
-/// Which of these objects the workloads need that stay, and one that does.
+/// Maps each object that a remaining workload needs to one such workload.
 async fn used_by_others(api: &mut Api, deleted: &[Done]) -> BTreeMap<Id, Id> {
     const WORKLOADS: [(&str, &str); 5] = [
         ("apps/v1", "Deployment"),
@@ -141,7 +136,7 @@ async fn used_by_others(api: &mut Api, deleted: &[Done]) -> BTreeMap<Id, Id> {
     let mut used = BTreeMap::new();
     for namespace in namespaces {
         for (version, kind) in WORKLOADS {
-            // What the person may not read is not known.
+            // Workloads that the user may not read are ignored.
             let workloads = api.list_in(&namespace, version, kind).await;
             for workload in workloads.unwrap_or_default() {
                 let user = Id::of(&workload);
@@ -155,7 +150,7 @@ async fn used_by_others(api: &mut Api, deleted: &[Done]) -> BTreeMap<Id, Id> {
     used
 }
 
-/// Decides what happens to each object of the run.
+/// Decides whether to delete, revert or keep each restored object.
 async fn classify(
     history: &impl History,
     api: &mut Api,
@@ -176,7 +171,7 @@ async fn classify(
         .await
         .map_err(Error::read_live)?;
     let mut changed = Vec::new();
-    // A workload that stays can need all that was made with it.
+    // A remaining workload may depend on anything that was restored into its namespace.
     let mut staying: BTreeMap<String, Id> = BTreeMap::new();
     for one in done.into_iter().rev() {
         let id = one.id();
@@ -259,14 +254,14 @@ async fn classify(
     Ok(plan)
 }
 
-/// Objects as they were with a `resourceVersion`, by the change log.
+/// Looks up each object in the change log at the given `resourceVersion`.
 async fn logged(
     history: &impl History,
     mut open: BTreeMap<Id, i64>,
     sink: Sink<'_>,
 ) -> Result<BTreeMap<Id, Value>, Error> {
     let mut found = BTreeMap::new();
-    // Mostly one question: at the newest of these versions, none of the others was changed.
+    // One query usually suffices: most objects are unchanged at the highest of these revisions.
     while let Some(revision) = open.values().max().copied() {
         for object in states(history, &open, revision, sink).await? {
             let id = Id::of(&object);
@@ -283,10 +278,8 @@ async fn logged(
     Ok(found)
 }
 
-/// The objects that the plan changes, and that could not be changed back, because the change log leaves them out or ends before.
-///
-/// # Errors
-/// The history cannot be read.
+/// Returns the objects that the plan overwrites and that an undo could not revert, because the
+/// change log excludes them or lacks their current version.
 pub async fn irreversible(
     history: &impl History,
     plan: &Plan,
@@ -335,9 +328,6 @@ async fn states(
 
 /// Plans the undo of the restore that `undo_file` records, by default the last one in this cluster.
 /// `address` is the URL of the API server.
-///
-/// # Errors
-/// There is no usable undo file, or the live objects or the history cannot be read.
 pub async fn plan_undo(
     api: &mut Api,
     history: &impl History,
@@ -359,7 +349,7 @@ pub async fn plan_undo(
             } else if replicas(&one.before) != replicas(&live) {
                 Some(KEEPS_PODS)
             } else if undone(&one.after, &one.before, &live) == live {
-                // Neither what the run wrote is there, nor what was there before it.
+                // The object has neither the restored values nor the earlier ones.
                 Some("modified by a later restore; undo that restore first")
             } else {
                 None
@@ -380,9 +370,6 @@ pub async fn plan_undo(
 }
 
 /// Carries out an undo plan. Call [`UndoOutcome::finish`] afterward.
-///
-/// # Errors
-/// The undo file cannot be written.
 pub async fn undo(api: &mut Api, plan: UndoPlan, sink: Sink<'_>) -> Result<UndoOutcome, Error> {
     let mut undoing = Undoing::begin(&plan.undo_file)?;
     let (mut counts, mut problems) = ([0, 0], plan.refused);
@@ -417,7 +404,7 @@ pub async fn undo(api: &mut Api, plan: UndoPlan, sink: Sink<'_>) -> Result<UndoO
     })
 }
 
-/// Why it was not deleted. Controllers can write to it between our look and the deletion.
+/// Deletes a restored object, retrying on conflicts. The inner error is the reason for keeping it.
 async fn delete(api: &mut Api, done: &Done) -> Result<Result<(), String>, kube::Error> {
     let mut tries = 0;
     loop {
@@ -436,7 +423,8 @@ async fn delete(api: &mut Api, done: &Done) -> Result<Result<(), String>, kube::
     }
 }
 
-/// An object that is exactly as it was before also has its old writers. So an older run can be undone, too.
+/// Restores the field managers of a fully reverted object, so that an earlier restore can be undone
+/// too.
 async fn restore_writers(
     api: &mut Api,
     object: &Value,
@@ -446,13 +434,13 @@ async fn restore_writers(
     let version = object.pointer("/metadata/resourceVersion");
     let patch = json!({"metadata": {"managedFields": fields, "resourceVersion": version}});
     match api.patch(object, &patch).await {
-        // Somebody has changed it meanwhile.
+        // Another client has modified the object in the meantime.
         Err(error) if status_of(&error) == 409 => Ok(()),
         patched => patched.map(|_| ()),
     }
 }
 
-/// Why it was not changed back.
+/// Reverts a modified object. The inner error is the reason why it was not reverted.
 async fn change_back(api: &mut Api, change: &Changed) -> Result<Result<(), String>, kube::Error> {
     let mut tries = 0;
     loop {

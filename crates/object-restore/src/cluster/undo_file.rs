@@ -1,6 +1,6 @@
-//! Writes and reads undo files, which record on the user's machine what a restore did to each object.
+//! Writes and reads undo files, which record on the user's machine what a restore did.
 //!
-//! It has no content of objects, which can be secret: that comes from the change log.
+//! They omit object contents, which may be secret. An undo reads those from the change log.
 
 use super::api::Api;
 use super::error::UndoFileError;
@@ -18,28 +18,27 @@ use std::path::{Path, PathBuf};
 type Result<T> = std::result::Result<T, UndoFileError>;
 
 const ENDING: &str = "jsonl";
-/// A run with a hundred thousand objects.
+/// Enough for a restore of 100,000 objects.
 const MAX_BYTES: u64 = 256 << 20;
-/// The change log reaches back a week. Without it, an undo file is of no use.
+/// An undo file is useless without the change log, which covers a week.
 const KEPT: SignedDuration = SignedDuration::from_hours(8 * 24);
 
-/// A line of the file.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 enum Line {
     Begun(Header),
     Done(Done),
-    /// An object that `--undo` has taken back.
+    /// An object that `--undo` has reverted or deleted.
     Back(Value),
-    /// All of them.
+    /// The entire restore was undone at this time.
     Undone(Timestamp),
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Header {
-    /// The uid of `kube-system`, or the address for people who may not read it.
+    /// The UID of `kube-system`, or the API server's URL if the user may not read that namespace.
     pub(super) cluster: String,
-    /// Who undoes it may have fewer rights.
+    /// The API server's URL, in case the user who runs the undo may not read `kube-system`.
     #[serde(default)]
     pub(super) address: String,
     pub(super) at: Timestamp,
@@ -51,14 +50,14 @@ impl Header {
     }
 }
 
-/// The file while it is written.
 pub(super) struct UndoFile<'s> {
     file: Option<File>,
     sink: Sink<'s>,
 }
 
 impl<'s> UndoFile<'s> {
-    /// Begins one. Who brings a lost namespace back does not wait for a full disk at home: then there is only a warning.
+    /// Creates an undo file. A failure is only a warning, because a full local disk must not block
+    /// the restore of a lost namespace.
     pub(super) fn begin(header: Header, sink: Sink<'s>) -> Self {
         let at = header.at;
         let file = dir().and_then(|dir| {
@@ -115,7 +114,7 @@ fn cannot(action: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> U
     }
 }
 
-/// As the XDG Base Directory Specification says.
+/// Returns the directory for undo files, following the XDG Base Directory Specification.
 fn dir() -> Result<PathBuf> {
     let set = |name: &str| std::env::var_os(name).map(PathBuf::from);
     let state = set("XDG_STATE_HOME").filter(|dir| dir.is_absolute());
@@ -144,7 +143,7 @@ fn remove_old(dir: &Path, now: Timestamp, sink: Sink<'_>) {
     }
 }
 
-/// All undo files, the newest first.
+/// Lists the undo files, newest first.
 fn all(dir: &Path) -> Result<Vec<PathBuf>> {
     let entries = match dir.read_dir() {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -162,14 +161,14 @@ fn all(dir: &Path) -> Result<Vec<PathBuf>> {
     Ok(all)
 }
 
-/// What a run did, in its order, as far as it was not taken back, and when all of it was.
+/// The header, the writes not yet undone (in order), and the time when the undo completed.
 type Content = (Header, Vec<Done>, Option<Timestamp>);
 
 fn read(path: &Path) -> Result<Content> {
     let content = read_small(path, MAX_BYTES);
     let content = content.map_err(cannot("read", path))?;
     let lines = content.split(|byte| *byte == b'\n');
-    // A run that was killed can have left half a line.
+    // A killed process may have left a partial line.
     let mut lines = lines.filter_map(|line| serde_json::from_slice::<Line>(line).ok());
     let Some(Line::Begun(header)) = lines.next() else {
         return Err(UndoFileError::Invalid(path.into()));
@@ -186,7 +185,7 @@ fn read(path: &Path) -> Result<Content> {
     Ok((header, all, undone))
 }
 
-/// The undo file that a person names, or the newest one of this cluster.
+/// Reads the undo file that the user specified, or else the newest one for this cluster.
 pub(super) fn find(named: Option<&Path>, cluster: &str) -> Result<(PathBuf, Header, Vec<Done>)> {
     let found = match named {
         Some(path) => Some((path.to_path_buf(), read(path)?)),
@@ -205,7 +204,8 @@ pub(super) fn find(named: Option<&Path>, cluster: &str) -> Result<(PathBuf, Head
     Ok((path, header, done))
 }
 
-/// One that cannot be read could be the newest of this cluster. An older one in its place would undo something else.
+/// Finds the newest undo file for `cluster`. Fails on an unreadable file, which might be that one:
+/// falling back to an older file would undo the wrong restore.
 fn newest_of(dir: &Path, cluster: &str) -> Result<Option<(PathBuf, Content)>> {
     for path in all(dir)? {
         let content = read(&path).map_err(|error| UndoFileError::LastUnknown(Box::new(error)))?;
@@ -217,7 +217,8 @@ fn newest_of(dir: &Path, cluster: &str) -> Result<Option<(PathBuf, Content)>> {
     Ok(None)
 }
 
-/// Notes what was taken back, so that the next `--undo` neither repeats it nor goes on with an older run.
+/// Records the progress of an undo, so that the next `--undo` neither repeats it nor moves on to an
+/// earlier restore.
 #[derive(Debug)]
 pub(super) struct Undoing {
     file: File,
@@ -228,7 +229,7 @@ impl Undoing {
     pub(super) fn begin(path: &Path) -> Result<Self> {
         let file = OpenOptions::new().append(true).open(path);
         let mut file = file.map_err(cannot("write to", path))?;
-        // After half a line of a run that was killed.
+        // Terminate any partial line that a killed process left.
         file.write_all(b"\n")?;
         let path = path.to_path_buf();
         Ok(Undoing { file, path })

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use text::shell::{ShellCommand, quote};
 
-/// A `CronJob` that goes on makes up for the last time that it has missed.
+/// Warns if a `CronJob` is unsuspended, because it then catches up on its last missed run.
 fn missed_run(changes: &Changes) -> Option<String> {
     let goes_on = |change: &FieldChange| {
         change.field == "spec.suspend" && change.to != Some(Value::Bool(true))
@@ -23,7 +23,8 @@ fn missed_run(changes: &Changes) -> Option<String> {
     })
 }
 
-/// Lets the API server check the plan. Returns how many objects it cannot check, because their namespace does not exist yet, and what becomes of those that exist.
+/// Dry-runs the plan. Returns the number of objects that cannot be validated because their
+/// namespace or kind does not exist yet, and the changes to existing objects.
 pub(super) async fn validate(
     api: &mut Api,
     plan: &mut Plan,
@@ -81,7 +82,7 @@ pub(super) async fn validate(
             _ => Ok(()),
         };
         if let Err(error) = checked {
-            // Below its first line, the message has the whole object.
+            // The remaining lines of the message dump the entire object.
             let message = api_error_message(&error);
             let message = message.lines().next().unwrap_or_default();
             item.notes
@@ -92,9 +93,9 @@ pub(super) async fn validate(
     (unchecked, all)
 }
 
-/// Names what the pods of a workload need and what neither exists nor comes back.
+/// Warns about objects that a workload's pods need but that neither exist nor are in the plan.
 async fn name_missing(api: &mut Api, plan: &mut Plan) {
-    // What the plan leaves out exists, or a controller makes it.
+    // An object that the plan skips either exists or is recreated by a controller.
     let planned: BTreeSet<_> = plan.items.iter().map(|item| item.id.clone()).collect();
     let mut known: BTreeMap<Id, bool> = BTreeMap::new();
     for item in &mut plan.items {
@@ -103,7 +104,7 @@ async fn name_missing(api: &mut Api, plan: &mut Plan) {
         }
         let mut missing = Vec::new();
         for id in needs(&item.object) {
-            // Each namespace has one, sooner or later.
+            // Every namespace eventually gets a `default` ServiceAccount.
             if planned.contains(&id) || id.name == "default" {
                 continue;
             }
@@ -111,7 +112,7 @@ async fn name_missing(api: &mut Api, plan: &mut Plan) {
                 let named = json!({
                     "apiVersion": "v1", "kind": id.kind, "metadata": {"name": id.name, "namespace": id.namespace},
                 });
-                // What the person may not read can exist.
+                // Assume that an object exists if it cannot be read.
                 known.insert(id.clone(), !matches!(api.get(&named).await, Ok(None)));
             }
             if known.get(&id) == Some(&false) {

@@ -67,7 +67,8 @@ impl fmt::Display for Warning {
     }
 }
 
-/// What a person should know who brings a namespace back that was made again and deleted again: the first deletion took more.
+/// Warns if the namespace was deleted, recreated and deleted again, because the first deletion may
+/// have removed more objects.
 pub async fn earlier_deletion(
     history: &impl History,
     name: &str,
@@ -77,7 +78,7 @@ pub async fn earlier_deletion(
         .log(&[format!("namespace/{name}")], None)
         .await
         .ok()?;
-    // The newest change is the first one.
+    // Entries are sorted newest first.
     let marks = log.entries.iter().filter_map(|event| {
         event.fields.iter().find_map(|change| {
             let is_mark = change.field == "metadata.deletionTimestamp";
@@ -90,7 +91,7 @@ pub async fn earlier_deletion(
                 .filter(|_| is_mark)
         })
     });
-    // That of this deletion is known to the second.
+    // Skip the deletion being restored, whose timestamp has a resolution of one second.
     let mut earlier = marks.filter(|mark| at.duration_since(*mark) > SignedDuration::from_secs(2));
     let before = earlier.next()?;
     let before = before.checked_sub(SignedDuration::from_secs(1)).ok()?;
@@ -98,7 +99,7 @@ pub async fn earlier_deletion(
     Some(Warning::DeletedBefore { namespace, before })
 }
 
-/// What a person should know whose namespace was emptied before it was deleted: it comes back as it was then.
+/// Warns if objects were deleted shortly before their namespace, because the restore omits them.
 pub(super) async fn emptied_before(
     history: &impl History,
     name: &str,
@@ -128,7 +129,7 @@ pub(super) async fn emptied_before(
 
 /// Warns if the new objects would fill etcd, which then rejects all writes.
 pub async fn too_large(history: &impl History, plan: &Plan) -> Option<Warning> {
-    /// Less than this fits nearly always, and the query takes time.
+    /// Anything smaller nearly always fits, and the query is slow.
     const MIN_BYTES: u64 = 1 << 20;
     let new = plan
         .items

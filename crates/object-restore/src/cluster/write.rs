@@ -5,15 +5,14 @@ use crate::plan::{Item, Merged, Overwriting, given_back, without_taken};
 use cluster_client::api_error_message;
 use serde_json::{Value, json};
 
-/// Controllers can write to an object between our reading and writing.
+/// The limit on attempts when a write conflicts with a controller's.
 pub(super) const TRIES: usize = 12;
 
 pub(super) struct Written {
-    /// As the API server answers it.
+    /// The object as the API server returned it.
     pub(super) object: Value,
-    /// What was there before.
     pub(super) before: Option<Value>,
-    /// What differs from what was wanted.
+    /// Notes on how the result differs from the plan.
     pub(super) notes: Vec<String>,
 }
 
@@ -24,21 +23,20 @@ pub(super) fn status_of(error: &kube::Error) -> u16 {
     }
 }
 
-/// The fields that the API server refuses.
 fn refused_fields(error: &kube::Error) -> Vec<String> {
     let kube::Error::Api(status) = error else {
         return Vec::new();
     };
     let causes = status.details.iter().flat_map(|details| &details.causes);
     let mut fields: Vec<_> = causes.map(|cause| cause.field.clone()).collect();
-    // Only the message of this one names it.
+    // This error names the field only in its message.
     if status.message.contains("HealthCheck NodePort") {
         fields.push("spec.healthCheckNodePort".into());
     }
     fields
 }
 
-/// The fields that the API server would leave out, as it names them.
+/// Extracts the unknown fields from a strict decoding error.
 fn unknown_fields(error: &kube::Error) -> Option<String> {
     let kube::Error::Api(status) = error else {
         return None;
@@ -47,7 +45,8 @@ fn unknown_fields(error: &kube::Error) -> Option<String> {
     Some(fields.replace("unknown field ", "").replace('"', ""))
 }
 
-/// Another service can have the addresses and ports of this one now. Then it gets others.
+/// Creates or replaces an object. If a Service's IPs or ports are taken, retries without them so
+/// that new ones are allocated.
 async fn write(
     api: &mut Api,
     object: &Value,
@@ -114,7 +113,8 @@ pub(super) async fn overwrite(
     Ok((written, merged))
 }
 
-/// The object has its content already. So what fails here is only worth a note.
+/// Returns field ownership to the previous managers. The content is already restored, so a failure
+/// only adds a note.
 pub(super) async fn give_fields_back(api: &mut Api, old_fields: &[Value], written: &mut Written) {
     for _ in 0..TRIES {
         let fields = written.object.pointer("/metadata/managedFields");

@@ -50,7 +50,8 @@ impl Listing {
         })
     }
 
-    /// Groups the backups, newest first. `identities` reveal when previous clusters were created.
+    /// Groups the backups, newest first. `identities` decrypt the creation times of previous
+    /// clusters.
     pub fn into_backups(
         self,
         store: &dyn Store,
@@ -75,11 +76,12 @@ impl Listing {
 /// A backup of a cluster. Scripts depend on its JSON.
 #[derive(Serialize)]
 pub struct ClusterBackup {
-    /// The name of the copy with the highest revision: that is the newest one, unless a member was behind.
+    /// The name of the node backup with the highest revision. This is the newest one, unless a
+    /// member was lagging.
     pub name: String,
     pub cluster: String,
     pub revision: i64,
-    /// One of each node, newest first.
+    /// One backup per node, newest first.
     pub copies: Vec<NodeBackup>,
 }
 
@@ -87,36 +89,37 @@ pub struct ClusterBackup {
 pub struct NodeBackup {
     pub name: String,
     pub node: String,
-    /// When the store got it, if its name is in the future because a clock was wrong.
+    /// The upload time, if a wrong clock gave the backup a name in the future.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub arrived_at: Option<Timestamp>,
     pub revision: i64,
     pub expires: Timestamp,
     pub encrypted: bool,
-    /// Whether the store has everything that it needs. Missing if that is not known.
+    /// Whether all required objects are present. Omitted if unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub whole: Option<bool>,
-    /// Why it cannot come back.
+    /// The reason why the backup is not restorable.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
-    /// When the part of it that waits longest was read back or sent. Missing if its node has never read anything.
+    /// When its least recently checked pack was scrubbed or uploaded. Omitted if the node has never
+    /// scrubbed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub read_at: Option<Timestamp>,
-    /// The former cluster that it is of, if another one runs on the node now.
+    /// The previous cluster that the backup belongs to, if the node has since joined another.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub former_cluster: Option<PreviousCluster>,
 }
 
 #[derive(Serialize, Clone, PartialEq)]
 pub struct PreviousCluster {
-    /// When it was created, if its last copy can be read.
+    /// The creation time, if the cluster's last off-site backup is readable.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub created_at: Option<Timestamp>,
-    /// When its last backup was made.
+    /// The time of the cluster's last backup.
     pub ended_at: Timestamp,
 }
 
-/// The former clusters, by their last copies.
+/// Describes the previous clusters, each paired with its last off-site backup.
 fn former<'c>(
     last: &'c [Copy],
     store: &dyn Store,
@@ -185,7 +188,7 @@ impl ClusterBackup {
     }
 }
 
-/// What was lost and sent once more is one copy.
+/// Drops lost backups that were uploaded again, so that each is listed once.
 fn leave_out_healed(copies: &mut Vec<Copy>, conditions: &BTreeMap<Key, Condition>) {
     let id = |copy: &Copy| {
         let holder = &copy.key.holder;

@@ -26,8 +26,9 @@ fn nodes_of(copies: &[Copy], cluster: u64) -> BTreeSet<String> {
     holders.map(|holder| holder.node.clone()).collect()
 }
 
-/// The copies of the cluster of a chosen one, and those that its nodes have made in other clusters: a restore makes another cluster ID. `listed` has the
-/// copies of `whose`. Warns if some cannot be listed.
+/// Returns the backups of `chosen`'s cluster, and those that its nodes took in other clusters,
+/// since a restore changes the cluster ID. `listed` holds the backups that match `whose`. Warns if
+/// some cannot be listed.
 pub(super) fn related(
     store: &dyn Store,
     chosen: &Copy,
@@ -63,7 +64,8 @@ pub(super) fn related(
     all
 }
 
-/// Who asks for the newest copy of a node may not know that this one was lost before the others, or left behind by a restore, which makes another cluster ID.
+/// Warns if another node has more recent data. The user may not know that the selected node failed
+/// before the others, or was left behind by a restore.
 pub(super) fn check_other_nodes(
     chosen: &Copy,
     related: &[Copy],
@@ -81,7 +83,8 @@ pub(super) fn check_other_nodes(
     }
 }
 
-/// A node announces each manifest just before it sends it. Otherwise, nothing would show that the newest one was removed.
+/// Warns if a more recent backup lacks its manifest. A node announces each manifest just before
+/// uploading it; otherwise, deleting the newest one would leave no trace.
 pub(super) fn without_manifest<'k>(
     chosen: &Copy,
     missing: &'k BTreeSet<Key>,
@@ -104,10 +107,12 @@ pub(super) fn without_manifest<'k>(
     })
 }
 
-/// The highest revision that clients have seen, if a restore has raised it far above that of the chosen copy. A restore knows only the revisions that the disk of its node
-/// shows. If that was lost, the copies are all that is left of these.
+/// Returns the highest revision that clients have seen, if a restore bumped it far above that of
+/// `chosen`. A restore knows only the revisions on its node's disk. If that disk is lost, off-site
+/// backups are the only evidence.
 pub(super) fn seen_revision(chosen: &Copy, related: &[Copy]) -> Option<i64> {
-    /// No cluster comes so far. Everybody who can write to the store can name a revision that leaves no room for a restore.
+    /// No cluster gets this far. Anyone who can write to the store could forge a revision that
+    /// leaves no headroom for a restore.
     const BELIEVED: i64 = 1 << 50;
     let nodes = nodes_of(related, chosen.key.holder.cluster);
     let related = related
@@ -115,11 +120,12 @@ pub(super) fn seen_revision(chosen: &Copy, related: &[Copy]) -> Option<i64> {
         .filter(|copy| nodes.contains(&copy.key.holder.node));
     let revisions = related.map(|copy| copy.revision);
     let highest = revisions.filter(|revision| *revision < BELIEVED).max()?;
-    // The margin of a restore covers what a cluster does by itself.
+    // The default revision bump covers a cluster's normal growth.
     (highest.saturating_sub(chosen.revision) > MARGIN / 2).then_some(highest)
 }
 
-/// A member that is cut off goes on to back up what it had. `dir` is where the copy was brought to.
+/// Warns if the backup, downloaded to `dir`, was taken without quorum. A partitioned member keeps
+/// backing up its stale data.
 pub(super) fn check_quorum(store: &dyn Store, copy: &Copy, dir: &Path, notify: Notify<'_>) {
     let repository = Repository::open(dir).ok();
     let brought = repository.and_then(|repository| chosen(&repository, Some(&copy.backup)).ok());
@@ -127,7 +133,7 @@ pub(super) fn check_quorum(store: &dyn Store, copy: &Copy, dir: &Path, notify: N
         return;
     };
     let mut all = of_cluster(store, copy.key.holder.cluster).unwrap_or_default();
-    // A cluster that was built again can have the same ID.
+    // A rebuilt cluster can have the same ID.
     let _ = conditions(store, &mut all);
     if let Some(own) = all.iter().find(|own| own.key == copy.key).cloned() {
         all.retain(|other| !is_other_cluster(other, &own));

@@ -56,16 +56,16 @@ pub enum Notice<'n> {
         revision: i64,
     },
     #[error(
-        "warning: this backup was already downloaded, and its revision bump may be \
-         too small. Other off-site backups show that the cluster reached revision \
+        "warning: this backup was already downloaded, and restoring that download may not bump \
+         the revision far enough. Other off-site backups show that the cluster reached revision \
          {seen}. If the restore plan shows a lower starting revision, watch clients \
          could miss changes. In that case, move {path} out of the way and download the \
          backup again"
     )]
     StaleRevisionBump { seen: i64, path: &'n Path },
     #[error(
-        "warning: {} had no quorum when backup {} was taken, so changes after revision {} \
-         may be missing. {}",
+        "warning: the etcd member on node {} had no quorum when backup {} was taken, so changes \
+         after revision {} may be missing. {}",
         .copy.key.holder.node, .copy.backup, .copy.revision, quorum_advice(*.newer, .store)
     )]
     NoQuorum {
@@ -74,8 +74,8 @@ pub enum Notice<'n> {
         store: &'n str,
     },
     #[error(
-        "warning: the newest off-site backup, {}, is not restorable; using {} from \
-         {} instead. Cause: {error}",
+        "warning: the most recent off-site backup, {}, is not restorable; using {} from \
+         node {} instead. Cause: {error}",
         .newest.backup, .used.backup, .used.key.holder.node
     )]
     Fallback {

@@ -26,33 +26,32 @@ use std::path::{Path, PathBuf};
 use text::shell::ShellCommand;
 
 const DAY: SignedDuration = SignedDuration::from_hours(24);
-/// How many copies are tried at most if the newest ones are lost.
+/// The maximum number of older backups to try if the newest ones are lost.
 const MAX_TRIES: usize = 100;
-/// How many nodes of a cluster a message names.
+/// The maximum number of nodes that a message lists per cluster.
 const MAX_NAMED: usize = 5;
 
-/// Which copy is wanted: of several, the newest.
+/// Criteria for selecting an off-site backup. The newest match wins.
 #[derive(Debug, Default)]
 pub struct BackupRequest<'w> {
     pub node: Option<&'w str>,
     pub cluster: Option<u64>,
-    /// The name of the backup, also with its revision, as that of the object has it.
+    /// The backup's name, optionally with the `-rREVISION` suffix of its object key.
     pub name: Option<&'w str>,
     pub not_after: Option<Timestamp>,
-    /// If the newest one has a higher revision, an earlier one of the same cluster is wanted.
+    /// The highest acceptable revision. Above it, an earlier backup of the same lineage is used.
     pub not_above: Option<i64>,
 }
 
-/// How a copy is brought back.
 pub struct DownloadOptions<'b> {
     pub identities: Option<&'b Identities>,
-    /// Who must have signed it.
+    /// The required signer.
     pub signer: Option<&'b str>,
-    /// The directory in which it gets a directory of its own.
+    /// The parent of the downloaded backup's directory.
     pub to: &'b Path,
 }
 
-/// Asks the user a question, given the name and description of each option. Returns the chosen name.
+/// Asks the user to choose among options, each a name and a description. Returns the chosen name.
 pub type Prompt = dyn Fn(&str, &[(&str, String)]) -> Result<String, Box<dyn Error + Send + Sync>>;
 
 /// The reason why no off-site backup was selected.
@@ -85,8 +84,8 @@ pub enum SelectError {
     NotFound { store: String },
     #[error(
         "cannot use {backup}: it is newer than the requested revision ({revision}), and the same \
-         member has no backup that is old enough. Run `{}` to find another backup, then \
-         specify it as URL#NAME",
+         etcd member has no backup at or before that revision. Run `{}` to find another backup, \
+         then specify it as URL#NAME",
         list_command(.store)
     )]
     TooNew {
@@ -106,7 +105,7 @@ pub struct Selection {
 
 type Fetched = Result<(PathBuf, Report), FetchError>;
 
-/// Who wants the newest copy wants the newest one that comes back.
+/// Falls back to the newest restorable backup in `older` if `fetched` failed.
 fn newest_intact<'c>(
     mut fetched: Fetched,
     newest: &Copy,
@@ -121,7 +120,7 @@ fn newest_intact<'c>(
         let Err(error) = &fetched else {
             break;
         };
-        // With an old key, only old copies come back. That is no answer to `latest`.
+        // An old key decrypts only old backups, which are no substitute for `latest`.
         let is_old = age(copy).is_none_or(|age| age > DAY);
         if !can_be_whole(error) || error.needs_other_key() && is_old {
             break;
@@ -134,7 +133,7 @@ fn newest_intact<'c>(
                 error,
             });
         }
-        // The first error says why it is not the newest one.
+        // Keep the first error, which explains why the newest backup is unusable.
         if brought.is_ok() || brought.as_ref().is_err_and(|error| !can_be_whole(error)) {
             fetched = brought;
         }
@@ -160,7 +159,8 @@ impl BackupRequest<'_> {
         })
     }
 
-    /// If the name is that of the copy of another node, notes of which clusters the copies of that time are.
+    /// If the requested name is that of another node's backup, loads the cluster identity of the
+    /// backups taken around that time.
     fn note_clusters(&self, store: &dyn Store, all: &mut [Copy]) -> Result<(), SelectError> {
         let is_wanted = |copy: &Copy| self.has_name(copy) && self.is(&copy.key.holder);
         if self.name.is_none() || self.node.is_none() || all.iter().any(is_wanted) {
@@ -184,7 +184,8 @@ impl BackupRequest<'_> {
         Ok(())
     }
 
-    /// Two clusters whose etcds have the same addresses have the same ID, and can have backups of the same second.
+    /// Fails if the name is ambiguous. Clusters whose members have the same addresses have the same
+    /// ID, and can take backups in the same second.
     fn is_one_backup(&self, all: &[Copy], store: &dyn Store) -> Result<(), SelectError> {
         let Some(name) = self.name else {
             return Ok(());
@@ -228,7 +229,7 @@ impl BackupRequest<'_> {
         notify: Notify<'_>,
     ) -> Result<&'c Copy, SelectError> {
         let ours = || all.iter().filter(|copy| self.is(&copy.key.holder));
-        // `list` shows one name for the copies of all nodes. Two clusters can have made a backup in the same second.
+        // `list` shows one name for all nodes, and two clusters can back up in the same second.
         let named = all.iter().filter(|copy| self.has_name(copy));
         let named: BTreeSet<_> = named.map(|copy| copy.key.holder.cluster).collect();
         let clusters = ours().map(|copy| copy.key.holder.cluster);
@@ -239,11 +240,11 @@ impl BackupRequest<'_> {
                 let nodes: BTreeSet<_> = copies().map(|copy| &*copy.key.holder.node).collect();
                 let nodes: Vec<_> = nodes.into_iter().take(MAX_NAMED).collect();
                 let newest = copies().next().map_or("", |copy| &copy.made);
-                format!("{id:x} ({}; newest backup {newest})", nodes.join(", "))
+                format!("{id:x} ({}; most recent backup {newest})", nodes.join(", "))
             });
             described.collect::<Vec<_>>().join(", ")
         };
-        // The newest copy of all clusters is that of another one sooner or later.
+        // With unrelated clusters, the newest backup may belong to any of them.
         let is_one_line = self.name.is_none() && is_one_line(ours().rev());
         if clusters.len() > 1 && !is_one_line {
             return Err(SelectError::SeveralClusters {
@@ -260,7 +261,7 @@ impl BackupRequest<'_> {
         }
         let mut fitting = ours().filter(|copy| self.has_name(copy) && self.is_in_time(copy));
         let fitting = match self.name {
-            // A member that is cut off can back up in the same second as another one.
+            // A partitioned member can back up in the same second as another member.
             Some(_) => fitting.min_by_key(|copy| Reverse(copy.revision)),
             None => fitting.next(),
         };
@@ -279,7 +280,8 @@ impl BackupRequest<'_> {
             })
     }
 
-    /// What `latest` means on a node, too: the newest copy can be of a cluster that has just begun again. Asks, if a person can mean several.
+    /// Resolves `latest` as on a node, since the newest backup may be of a cluster that was just
+    /// reset. Prompts if there are several candidates.
     fn latest(
         &self,
         store: &dyn Store,
@@ -290,7 +292,7 @@ impl BackupRequest<'_> {
         notify: Notify<'_>,
     ) -> Result<Option<Copy>, SelectError> {
         let cluster = newest.key.holder.cluster;
-        // With a time, what was the latest one then.
+        // If a time is given, resolve `latest` as of that time.
         let of_node = || {
             let ours = all.iter().filter(|copy| self.is(&copy.key.holder));
             ours.filter(|copy| self.is_in_time(copy))
@@ -309,7 +311,7 @@ impl BackupRequest<'_> {
         }
         let mut names = BTreeSet::new();
         let mut names_alone = found.possible.iter();
-        // Two clusters can have backups of the same second.
+        // Two clusters can back up in the same second.
         let are_different = names_alone.all(|(copy, _)| names.insert(&copy.backup));
         let name = |copy: &Copy| match are_different {
             true => copy.backup.clone(),
@@ -335,7 +337,8 @@ impl BackupRequest<'_> {
         Ok(meant.map(|(_, _, copy)| Copy::clone(copy)))
     }
 
-    /// Only the same lineage counts: a former cluster had the same revisions with other data.
+    /// Applies `not_above` within the lineage of `newest`. A previous cluster had the same
+    /// revisions with different data.
     fn before_revision<'c>(
         &self,
         all: &'c [Copy],
@@ -367,7 +370,7 @@ impl BackupRequest<'_> {
     ) -> Result<Selection, SelectError> {
         let whose = Whose {
             cluster: self.cluster,
-            // A name can be that of the copy of another node.
+            // The name may be that of another node's backup.
             node: self.node.filter(|_| self.name.is_none()),
         };
         let Listed {
@@ -436,7 +439,7 @@ impl BackupRequest<'_> {
             }
             fetched
         };
-        // The same backup can have several copies, for example for different keys.
+        // A backup can be uploaded more than once, for example for different keys.
         let is_same = |other: &&Copy| {
             (&other.backup, other.revision) == (&copy.backup, copy.revision)
                 && other.key.holder.node == copy.key.holder.node
@@ -457,11 +460,11 @@ impl BackupRequest<'_> {
         fetched
     }
 
-    /// The older copies of the same life of the cluster, the best one first.
+    /// Returns the older backups of the same incarnation, best first.
     fn older(&self, all: &[Copy], than: &Copy, store: &dyn Store) -> Vec<Copy> {
         let own = &than.key.holder;
         let first = all.iter().rfind(|copy| copy.key.holder == *own);
-        // Another server can copy side by side under the same names.
+        // Another server may be uploading concurrently under the same names.
         let is_beside = |copy: &Copy| {
             let holder = &copy.key.holder;
             holder.node == own.node
@@ -477,7 +480,7 @@ impl BackupRequest<'_> {
         };
         let older = all.iter().filter(is_older).take(MAX_TRIES);
         let mut known: Vec<_> = std::iter::once(than).chain(older).cloned().collect();
-        // Without an answer, it stays unknown. Then the copies do not come back either.
+        // Ignore errors: if the store is unreachable, the downloads fail too.
         let _ = conditions(store, &mut known);
         let than = known.remove(0);
         known.retain(|copy| !is_other_cluster(copy, &than));
@@ -536,10 +539,10 @@ mod tests {
             "{error}"
         );
         assert_eq!(choose(&format!("{name}-r411"), &all), Ok(411));
-        // For other keys, or of another node of the same cluster.
+        // The same backup uploaded for different keys, or by another node of the cluster.
         assert_eq!(choose(name, &[at("a", 411), at("a", 411)]), Ok(411));
         assert_eq!(choose(name, &[at("a", 412), at("b", 411)]), Ok(412));
-        // A member that is cut off can back up in the same second as another one.
+        // A partitioned member can back up in the same second as another member.
         assert_eq!(choose(name, &[at("b", 411), at("a", 412)]), Ok(412));
     }
 
@@ -564,7 +567,7 @@ mod tests {
             copy.map(|copy| copy.key.holder.cluster)
                 .map_err(|error| error.to_string())
         };
-        // `list` shows one name for all nodes of a cluster, so a node does not decide it.
+        // `list` shows one name for all nodes of a cluster, so the node does not disambiguate it.
         for node in [None, Some("a"), Some("b")] {
             let error = choose(node, None, name).unwrap_err();
             let command = format!(

@@ -6,7 +6,8 @@ use repository::logbook::event::{Copied, CopyFailure, short};
 use repository::logbook::file::note_in;
 use std::path::Path;
 
-/// Returns a warning if that cannot be written. A copy that existed already is nothing new.
+/// Records an upload, unless the backup was already at the destination. Returns a warning if the
+/// logbook cannot be written.
 #[must_use]
 pub fn log_copy(backup_path: &Path, place: &str, copied: Result<&Signed, &str>) -> Option<String> {
     let place = short(place);

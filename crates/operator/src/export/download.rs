@@ -2,8 +2,8 @@
 //!
 //! The received backup must match the entry in the node's `NodeBackup`.
 //!
-//! A connection that breaks can look like the end of the data. So a file that is too short is a transfer that was cut, and is tried once
-//! more. It is not reported as a file with another SHA-256.
+//! A broken connection can look like the end of the data, so a short file is treated as an
+//! interrupted transfer and retried once, not reported as a checksum mismatch.
 
 use super::error::{ExportError, ExportEvent};
 use super::volume_pod::VolumePod;
@@ -23,13 +23,12 @@ use std::time::Duration;
 use text::escape::one_line;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-/// If a node sends nothing for this time, the export fails.
+/// The export fails if a node sends nothing for this long.
 const STALLED_AFTER: Duration = Duration::from_secs(60);
 const CHUNKS_WAITING: usize = 8;
 /// How long to wait for the sender's error message after receiving has failed.
 const COMPLAINT_WITHIN: Duration = Duration::from_secs(2);
 
-/// What to download, and where to.
 pub struct ExportOptions<'o> {
     pub backup: &'o BackupOnNode,
     /// The directory that receives the backup.
@@ -101,7 +100,6 @@ impl Expected {
         })
     }
 
-    /// Checks that the received backup matches the entry.
     fn check(&self, arrived: &Arrived, node: &str) -> Result<(), ExportError> {
         let record = &arrived.record;
         let snapshot = format!("snapshot_{}.db", arrived.name());
@@ -172,10 +170,10 @@ async fn prepare(
 ) -> Result<(Option<Expected>, Option<VolumePod>), ExportError> {
     let backup = options.backup;
     if !options.from_volume {
-        // If no backup server runs, report that first.
+        // Report a missing backup server before any other problem.
         exec::find(client, &backup.node).await?;
     }
-    // First, because for a node without a volume this is the clearer message.
+    // Look for the volume first, which gives the clearer error if the node has none.
     let volume = if options.from_volume {
         Some(VolumePod::find_or_create(client, &backup.node, notify).await?)
     } else {
@@ -248,7 +246,7 @@ async fn fetch_once(
     let ending = exec::ending(&mut sender);
     let (arrived, mut status) = receive(stream, &ending, options.to.into(), monitor.clone()).await;
     if status.is_none() {
-        // The sender's error message is better than the message that the stream ended too soon.
+        // Prefer the sender's error message to a generic "stream ended" error.
         let within = if arrived.is_ok() {
             ANSWER_WITHIN
         } else {
@@ -300,7 +298,7 @@ async fn forward_chunks(
                 .map_err(ExportError::ConnectionLost)?,
             ended = ending.clone(), if status.is_none() => match ended {
                 Some(ended) => {
-                    // Data that was sent before may still arrive.
+                    // Data that is in flight may still arrive.
                     *status = Some(ended);
                     continue;
                 }

@@ -8,16 +8,15 @@ use cluster_client::pods::servers;
 use cluster_client::pods::servers::ServerPod;
 use kube::Client;
 
-/// A pod that has the volume of a node.
+/// A pod that mounts a node's backup volume.
 pub(super) struct VolumePod {
     client: Client,
     pod: ServerPod,
-    /// Whether it was created here, and must be deleted.
+    /// Whether this export created the pod and must delete it.
     is_own: bool,
 }
 
 impl VolumePod {
-    /// Finds it, or creates one if the node is lost.
     pub(super) async fn find_or_create(
         client: &Client,
         node: &str,
@@ -75,7 +74,7 @@ impl VolumePod {
         waited.map_err(ExportError::VolumePod)
     }
 
-    /// Deletes the pod, if it was created here.
+    /// Deletes the pod if this export created it.
     pub(super) async fn end(self) {
         if self.is_own {
             volume_reader::delete(&self.client, &self.pod).await;
