@@ -1,7 +1,7 @@
-//! The long-running processes: the backup server, the volume server and the operator's endpoints.
+//! Implements the long-running processes: [`backup_server`], `volume_server` and `operator_server`.
 //!
-//! Each has a `run` function that takes plain options and logs through `tracing`. The caller sets up
-//! the runtime, logging, signal handling and the sandbox.
+//! Each has a `run` function that takes plain options and logs through `tracing`. The caller sets
+//! up the runtime, logging, signal handling and the sandbox.
 //!
 //! - `main_loop`, `plan`, `run_failure`: take backups on a schedule and retry failed ones.
 //! - `tasks`, `upload`: background work, which `supervisor` restarts after a panic.

@@ -1,4 +1,4 @@
-//! Waits until a backup is due, staggers it with other members, takes it, and retries after a failure.
+//! Takes backups on schedule, staggers them across members and retries after failures.
 
 use crate::plan::{ORIGIN, Plan, Settings};
 use crate::run_failure::{RunFailure, classify};
@@ -39,25 +39,25 @@ use tokio::sync::{Notify, watch};
 pub(crate) struct MainLoop {
     pub(crate) node: NodeOptions,
     pub(crate) backup_path: PathBuf,
-    /// Whether this server is in a pod. A service of the same node gives way to it, because only a pod reports to the cluster.
+    /// Whether this server runs in a pod. A systemd service on the same node yields to a pod,
+    /// because only a pod reports to the cluster.
     pub(crate) is_in_pod: bool,
     pub(crate) stop: Stop,
-    /// Changes when somebody asks for a backup now.
+    /// Changes when an on-demand backup is requested.
     pub(crate) requests: watch::Receiver<u64>,
     pub(crate) disk: Disk,
-    /// The repositories whose disk did not respond in their last run.
+    /// The repositories whose disk hung during their last backup run.
     pub(crate) hung: Mutex<BTreeSet<PathBuf>>,
     pub(crate) state: Arc<ServerState>,
-    /// Held by what changes the repository: a run, or the repair of a backup.
+    /// Held during any change to the repository, such as a backup run or a repair.
     pub(crate) writes: Arc<tokio::sync::Mutex<()>>,
-    /// When the member may be defragmented.
+    /// The defragmentation window set by the flag.
     pub(crate) defragment_between: Option<Window>,
 }
 
-/// How often a server that waits looks whether the other one has ended.
 const SEAT_AGAIN: Duration = Duration::from_secs(5);
 
-/// Waits for a change. Without a sender there is none any more.
+/// Waits for a change. Never returns if the sender has been dropped.
 async fn changed<T>(receiver: &mut watch::Receiver<T>) {
     if receiver.changed().await.is_err() {
         std::future::pending().await
@@ -65,7 +65,7 @@ async fn changed<T>(receiver: &mut watch::Receiver<T>) {
 }
 
 impl MainLoop {
-    /// Works by the plan until a signal.
+    /// Follows the current plan until the server is stopped.
     pub(crate) async fn run(&self, mut plan: watch::Receiver<Plan>) {
         let mut seat = None;
         let mut requests = self.requests.clone();
@@ -126,7 +126,7 @@ impl MainLoop {
         tracing::info!("stopped");
     }
 
-    /// Notes all the time whether another server works on the repository: then that one reports.
+    /// Polls the server lock, so that this server stops reporting while another one holds it.
     async fn watch_seat(&self) {
         loop {
             let path = self.backup_path.clone();
@@ -137,11 +137,11 @@ impl MainLoop {
         }
     }
 
-    /// Waits until no other server works on the repository, so that two of them never double the load on etcd. If the disk cannot be
-    /// asked, the runs report that.
+    /// Waits for the server lock, which keeps two servers from doubling the load on etcd. Returns
+    /// `None` on a stop signal or a disk error; the backup run reports disk errors.
     async fn take_seat(&self) -> Option<Seat> {
         let mut reported = false;
-        // Until this server has the seat.
+        // The claim is held until this server acquires the lock.
         let mut claim = None;
         while !self.stop.wanted() {
             let path = self.backup_path.clone();
@@ -192,7 +192,7 @@ impl MainLoop {
         None
     }
 
-    /// Whether a server in a pod claims the seat of this one.
+    /// Returns whether this server must yield the server lock to one in a pod.
     async fn is_claimed_by_pod(&self) -> bool {
         if self.is_in_pod {
             return false;
@@ -203,15 +203,15 @@ impl MainLoop {
         matches!(asked, Ok(Ok(true)))
     }
 
-    /// Waits until a server in a pod claims the seat.
+    /// Waits until a server in a pod claims the server lock.
     async fn claimed_by_pod(&self) {
         while !self.is_claimed_by_pod().await {
             tokio::time::sleep(SEAT_AGAIN).await;
         }
     }
 
-    /// Takes the seat, if this server does not have it yet. Returns whether the plan is still the same: waiting may have taken days, and
-    /// an old retention must not remove anything.
+    /// Acquires the server lock unless it is already held. Returns `false` if the plan has changed:
+    /// the wait can take days, and an outdated retention policy must not delete backups.
     async fn take_missing_seat(
         &self,
         seat: &mut Option<Seat>,
@@ -223,7 +223,7 @@ impl MainLoop {
         !plan.has_changed().unwrap_or(false)
     }
 
-    /// Works by these settings until the plan changes.
+    /// Takes backups according to `settings` until the plan changes.
     async fn follow(
         &self,
         settings: &Settings,
@@ -260,7 +260,8 @@ impl MainLoop {
         while !self.stop.wanted() && !plan.has_changed().unwrap_or(false) {
             match agenda.ask(Timestamp::now()) {
                 Next::Run(_) => {
-                    // After failures, the next run is due at once.
+                    // After failures the next run is due immediately, so check for a claim here
+                    // too.
                     if self.is_claimed_by_pod().await {
                         *seat = None;
                         return;
@@ -297,7 +298,8 @@ impl MainLoop {
         }
     }
 
-    /// Whether a run was due while the server was stopped. If the disk does not answer, the run itself reports that.
+    /// Returns whether a backup was due while the server was stopped. Disk errors are left for the
+    /// backup run to report.
     async fn missed(&self, agenda: &Agenda) -> bool {
         let path = self.backup_path.clone();
         let looking = move || {
@@ -313,7 +315,8 @@ impl MainLoop {
         agenda.missed(newest.ok().flatten(), Timestamp::now())
     }
 
-    /// Makes a backup of each etcd of the node, one after another. A change of the plan ends waiting, and not a backup that is being made.
+    /// Backs up each etcd instance on the node in turn. A plan change interrupts waiting, but not a
+    /// backup in progress.
     async fn run_all(
         &self,
         agenda: &mut Agenda,
@@ -334,10 +337,11 @@ impl MainLoop {
         }
     }
 
-    /// Makes a backup of an etcd that has only a part of the objects, in a repository of its own. After a failure it is tried again when
-    /// the next backup is due, because the etcd that has all other objects must not wait for it.
+    /// Backs up an additional etcd instance into its own repository. A failure is not retried until
+    /// the next scheduled run, so that it cannot delay backups of the main instance.
     async fn run_other(&self, settings: RunSettings, keep: Keep) {
-        // What is in it, such as events, lives for an hour, so backups of different hours share nothing. They would take the space of the others.
+        // Skip tiered retention. Data such as Events expires after an hour, so hourly backups would
+        // share nothing and take space from the main instance's backups.
         let keep = Keep::newest(keep.policy);
         let name = settings.etcd.clone().unwrap_or_default();
         let path = Repository::of_other_etcd(&self.backup_path, &name);
@@ -356,8 +360,8 @@ impl MainLoop {
         self.state.other_ended(&name, problem);
     }
 
-    /// Makes a backup. After a failure, tries again until it succeeds or the next run is due. Returns the other etcds of the node, if its files
-    /// could be read.
+    /// Backs up the main etcd instance, retrying until it succeeds or the next run is due. Returns
+    /// the node's additional etcd instances if its configuration files could be read.
     async fn take_turn_and_run(
         &self,
         agenda: &mut Agenda,
@@ -367,7 +371,8 @@ impl MainLoop {
     ) -> Option<Vec<RunSettings>> {
         let mut plan = plan.clone();
         let period = agenda.period(Timestamp::now());
-        // The first run uses what is found here. A retry reads the node's files again, because they may be the cause of the failure.
+        // The first attempt uses this result. A retry rereads the node's files, which may have
+        // caused the failure.
         let node = self.discover(trigger.clone()).await;
         let delay = match &node {
             Ok(node) => self.turn(node, period).await,
@@ -434,17 +439,18 @@ impl MainLoop {
                             "backup failed: {problem}"
                         );
                     } else if self.state.last_failure() != Some(reason) {
-                        // Once: some machines never have an etcd, such as those with the plugin of kubectl.
+                        // Warn only once. Some machines never run etcd, such as those that only use
+                        // the kubectl plugin.
                         tracing::warn!("{problem}; waiting for etcd to appear");
                     }
                     self.state.failure(reason, problem);
                     tokio::select! {
                         () = self.stop.sleep(retry) => {}
                         () = changed(&mut plan) => return None,
-                        // Its certificates may be better.
+                        // The pod may have certificates that work.
                         () = self.claimed_by_pod() => return None,
                     }
-                    // The next run takes over, and counts its own failures.
+                    // The next run takes over with a new failure count.
                     if agenda.next_due().is_some_and(|due| due <= Timestamp::now()) {
                         return others;
                     }
@@ -454,9 +460,9 @@ impl MainLoop {
         others
     }
 
-    /// How long this member waits for the other members.
+    /// Returns how long to delay this member's backup to stagger it with the other members.
     async fn turn(&self, node: &NodeRuns, period: Duration) -> Duration {
-        // The run asks the member again: by then minutes may have passed, and another member may be the leader.
+        // The run queries the member again, because the leader may change during the delay.
         let known = async {
             let member = MemberClient::connect(&node.main.connection).await.ok()?;
             // A learner refuses to list the members, and etcd counts that as a failed request.
@@ -477,14 +483,14 @@ impl MainLoop {
                 period,
             ))
         };
-        // If the member cannot be asked, the run itself reports it.
+        // If the member is unreachable, the backup run reports the error.
         tokio::select! {
             delay = known => delay.unwrap_or_default(),
             () = self.stop.wait() => Duration::ZERO,
         }
     }
 
-    /// Reads the node's files.
+    /// Discovers the node's etcd instances from its configuration files.
     async fn discover(&self, trigger: Trigger) -> Result<NodeRuns, RunFailure> {
         let node = self.node.clone();
         let reading = move || node.runs(ORIGIN, trigger);
@@ -497,9 +503,9 @@ impl MainLoop {
         })
     }
 
-    /// Writes a failure before the run into the logbook. The run writes its own.
+    /// Records a discovery failure in the logbook. A backup run records its own failures.
     async fn log(&self, failed: &RunFailure) {
-        // Such a node has no backups either.
+        // A node without etcd has no backups, so it needs no logbook.
         if failed.reason == Reason::NoEtcd {
             return;
         }
@@ -524,7 +530,7 @@ impl MainLoop {
         self.hung.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Makes a backup in a repository.
+    /// Takes a backup in the repository at `path`.
     async fn run_in(
         &self,
         path: &Path,

@@ -1,4 +1,4 @@
-//! Defines the backup schedule and retention policy, which come from flags or from a `Backup` resource.
+//! Defines the backup schedule and retention policy, which come from flags or a `Backup` resource.
 
 use jiff::tz::TimeZone;
 use policy::retention::tiers::Keep;
@@ -7,18 +7,17 @@ use policy::schedule::cron::Schedule;
 /// The origin of the backups that a server takes on its own schedule.
 pub(crate) const ORIGIN: &str = "default";
 
-/// What a server does at the moment.
+/// Whether and how the server currently takes backups.
 #[derive(Debug, Clone)]
 pub enum Plan {
-    /// It makes backups.
     On(Settings),
-    /// It makes no backups, and why.
+    /// Backups are disabled for the given reason.
     Off(String),
-    /// It has not read yet what it is to do.
+    /// The configuration has not been read yet.
     Reading,
 }
 
-/// When backups are made, and which are kept.
+/// The backup schedule and retention policy.
 #[derive(Debug, Clone)]
 pub struct Settings {
     /// The schedule as the user wrote it.
@@ -36,7 +35,7 @@ impl Plan {
         }
     }
 
-    /// Whether both plans are the same. A new plan ends the agenda of the old one.
+    /// Returns whether the plans are equivalent. Sending a new plan restarts the scheduler.
     #[cfg_attr(not(feature = "kubernetes"), allow(dead_code))]
     pub(crate) fn is_same(&self, other: &Plan) -> bool {
         match (self, other) {

@@ -4,13 +4,13 @@ use backup::RunError;
 use etcd_client::MemberError;
 use policy::failure_reason::Reason;
 
-/// Why a run made no backup.
 pub(super) struct RunFailure {
     /// The label value in the metrics.
     pub(super) reason: Reason,
-    /// The message for people.
+    /// The message shown to the user.
     pub(super) problem: String,
-    /// Whether to wait for the next due time, because another try would only put load on the member.
+    /// Whether to wait for the next scheduled run, because a retry would only add load to the
+    /// member.
     pub(super) waits_for_the_next_run: bool,
 }
 
@@ -24,7 +24,8 @@ impl From<RunError> for RunFailure {
     }
 }
 
-/// A node has no etcd only if no file names one and nothing listens on the default endpoint. Otherwise it is unknown.
+/// Classifies `error`. `guessed` means that no configuration file specifies an endpoint. The node
+/// is considered to have no etcd only if the default endpoint also refuses the connection.
 pub(super) fn classify(error: RunError, guessed: bool) -> RunFailure {
     let (reason, problem) = match error {
         RunError::Member(MemberError::Dial {

@@ -6,10 +6,10 @@ use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 
-/// A bug that comes back at once must not fill the log.
+/// Keeps a recurring panic from flooding the log.
 const AGAIN_AFTER: Duration = Duration::from_secs(30);
 
-/// Does work on a task of its own. It ends with the process.
+/// Spawns `work` as a supervised task.
 pub(crate) fn spawn<F: Future<Output = ()> + Send + 'static>(
     what: &'static str,
     work: impl FnMut() -> F + Send + 'static,
@@ -17,7 +17,7 @@ pub(crate) fn spawn<F: Future<Output = ()> + Send + 'static>(
     tokio::spawn(supervise(what, work))
 }
 
-/// Does work to its end. After a bug, it begins again.
+/// Runs `work` to completion, restarting it after a panic.
 pub(crate) async fn supervise<F: Future<Output = ()>>(
     what: &'static str,
     mut work: impl FnMut() -> F,
@@ -39,7 +39,7 @@ pub(crate) async fn supervise<F: Future<Output = ()>>(
     }
 }
 
-/// In a debug build, a test can let everything here fail.
+/// Lets a test make every supervised task panic. Has no effect in release builds.
 #[allow(clippy::panic)]
 async fn fail_in_test(_what: &str) {
     #[cfg(debug_assertions)]

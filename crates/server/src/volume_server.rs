@@ -18,14 +18,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::{Mutex, watch};
 
-/// How often it looks for new backups.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// After a failure it looks less often: each try copies the backup again.
+/// Longer than the poll interval, because each retry copies the backup again.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
-/// A copy can take longer than the operator waits for a report, so the state is reported this often as long as the copy goes on.
+/// How often the status is reported during a copy, which can outlast the operator's timeout.
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The configuration of a volume server.
 #[derive(Debug)]
 pub struct Options {
     /// The backup directory on the node's disk.
@@ -33,13 +31,12 @@ pub struct Options {
     pub volume_path: PathBuf,
     /// The retention policy for the volume.
     pub policy: Policy,
-    /// The node in whose `NodeBackup` the status is reported.
+    /// The node whose `NodeBackup` receives the status.
     pub node_name: Option<String>,
     /// Whether to copy the existing backups and return.
     pub once: bool,
 }
 
-/// How a volume server ended.
 #[derive(Debug)]
 pub enum Outcome {
     Done,
@@ -52,7 +49,7 @@ pub enum Outcome {
 #[error("the copy was interrupted")]
 pub struct Interrupted(#[source] tokio::task::JoinError);
 
-/// Counts the progress of a copy.
+/// Counts progress callbacks, to tell a slow copy from a stalled one.
 struct Progress {
     until_stopped: UntilStopped<Silent>,
     steps: Arc<AtomicU64>,
@@ -98,7 +95,7 @@ pub async fn run(options: &Options, stop: Stop) -> Result<Outcome, Interrupted> 
     }
 }
 
-/// Copies what is new, until it should stop.
+/// Copies new backups until the server is stopped.
 async fn copy_all(
     options: &Options,
     stop: &Stop,
@@ -159,7 +156,8 @@ async fn copy_all(
     Ok(Outcome::Done)
 }
 
-/// Reports what is on the volume as long as the copy goes on. Never ends. `problem` is that of the last try, or empty.
+/// Reports the volume's status for as long as the copy makes progress. Never returns. `problem` is
+/// the error of the last attempt, or empty.
 async fn report_progress(
     volume: &Path,
     steps: &AtomicU64,
@@ -188,7 +186,7 @@ async fn report_progress(
 fn copy(from: &Path, to: &Path, policy: Policy, monitor: &dyn Monitor) -> Result<Copied, String> {
     let from = match Repository::open(from) {
         Ok(from) => from,
-        // The first run of the backup server creates it.
+        // The backup server's first run creates the directory.
         Err(_) if !from.exists() => return Ok(Copied::default()),
         Err(error) => return Err(error.to_string()),
     };

@@ -11,10 +11,10 @@ use tokio::sync::watch;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 const TRY_AGAIN: Duration = Duration::from_secs(10);
-/// How often an unchanged status is written again, as a sign of life.
+/// How often an unchanged status is rewritten to show that the server is alive.
 const SIGN_OF_LIFE: Duration = Duration::from_secs(120);
 
-/// Writes each change until the process ends.
+/// Writes each status change until the process exits.
 pub(crate) async fn report_status(
     client: Client,
     node: String,
@@ -47,7 +47,7 @@ pub(crate) async fn report_status(
                 written = Some((status, Instant::now()));
                 continue;
             }
-            // The backup server of the node creates it.
+            // The node's backup server creates the `NodeBackup`.
             Ok(Err(kube::Error::Api(refused))) if refused.code == 404 => continue,
             Ok(Err(error)) => api_error_message(&error),
             Err(_) => "the API server is not responding".into(),

@@ -1,6 +1,6 @@
-//! `/metrics`, `/healthz` and `/readyz`.
+//! Serves `/metrics`, `/healthz` and `/readyz` over plain HTTP.
 //!
-//! This is hyper alone, because three paths need no router.
+//! Uses hyper directly, because three paths do not need a router.
 
 use crate::http::openmetrics;
 use http_body_util::Full;
@@ -19,22 +19,19 @@ use std::{fmt, io};
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 
-/// Provides the answers to HTTP requests.
+/// Provides the content of the metrics and readiness endpoints.
 pub(crate) trait Endpoints: Send + Sync + 'static {
-    /// All metrics, as text.
     fn metrics(&self) -> Result<String, fmt::Error>;
-    /// Why the process is not ready, or `None` if it is ready.
+    /// Returns why the process is not ready, or `None` if it is ready.
     fn not_ready(&self) -> Option<String>;
 }
 
-/// Limit of open connections, so that they do not use the file descriptors that backups need.
+/// Keeps clients from using up the file descriptors that backups need.
 const CONNECTIONS: usize = 16;
-/// Every connection is closed after this time.
 const CONNECTION_LASTS: Duration = Duration::from_secs(60);
-/// How long to wait before trying again if the port is in use. Backups continue.
 const LISTEN_AGAIN: Duration = Duration::from_secs(60);
 
-/// Serves until the process ends.
+/// Serves requests until the process exits.
 pub(crate) async fn serve(address: SocketAddr, answers: Arc<impl Endpoints>) {
     let listener = bind(address, "--listen").await;
     let listens_on = listener.local_addr().unwrap_or(address);
@@ -47,7 +44,7 @@ pub(crate) async fn serve(address: SocketAddr, answers: Arc<impl Endpoints>) {
         let stream = match listener.accept().await {
             Ok((stream, _)) => stream,
             Err(_) => {
-                // For example too many open files. It passes, or the backups fail and report it.
+                // For example, too many open files. If that persists, backups fail and report it.
                 tokio::time::sleep(Duration::from_secs(1)).await;
                 continue;
             }
@@ -61,14 +58,14 @@ pub(crate) async fn serve(address: SocketAddr, answers: Arc<impl Endpoints>) {
             let connection = http1::Builder::new()
                 .timer(TokioTimer::new())
                 .serve_connection(TokioIo::new(stream), answer);
-            // An error concerns only this client.
+            // An error affects only this client.
             let _ = tokio::time::timeout(CONNECTION_LASTS, connection).await;
             drop(permit);
         });
     }
 }
 
-/// Waits until the port is free. `flag` sets the address.
+/// Binds to `address`, retrying until it succeeds. `flag` is the flag to suggest in the error log.
 pub(crate) async fn bind(address: SocketAddr, flag: &str) -> TcpListener {
     loop {
         match listen(address).await {
@@ -82,8 +79,8 @@ pub(crate) async fn bind(address: SocketAddr, flag: &str) -> TcpListener {
     }
 }
 
-/// `0.0.0.0` is every address of this machine, also those of IPv6, as in the programs of Kubernetes: in a cluster without IPv4, pods have no
-/// others, and the kubelet asks there whether they live.
+/// Treats `0.0.0.0` as all IPv4 and IPv6 addresses, as Kubernetes components do. In an IPv6-only
+/// cluster, the kubelet sends its probes to the pod's IPv6 address.
 async fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     if address.ip() == Ipv4Addr::UNSPECIFIED
         && let Ok(listener) = listen_everywhere(address.port())
@@ -93,9 +90,9 @@ async fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     TcpListener::bind(address).await
 }
 
-/// Fails if the kernel has no IPv6.
+/// Listens on all IPv4 and IPv6 addresses. Fails if the kernel does not support IPv6.
 fn listen_everywhere(port: u16) -> io::Result<TcpListener> {
-    /// That of tokio.
+    /// Matches tokio's default.
     const BACKLOG: i32 = 1024;
     let socket = Socket::new(Domain::IPV6, Type::STREAM, None)?;
     socket.set_only_v6(false)?;
@@ -167,7 +164,7 @@ mod tests {
                 IpAddr::from(Ipv4Addr::LOCALHOST),
                 Ipv6Addr::LOCALHOST.into(),
             ] {
-                // A machine without IPv6 has no such address.
+                // The machine may not support IPv6.
                 if std::net::TcpListener::bind((address, 0)).is_ok() {
                     TcpStream::connect((address, port)).unwrap();
                 }

@@ -10,7 +10,6 @@ use std::fmt;
 
 pub(crate) const MEDIA_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// Encodes all metrics of a collector as text.
 pub(crate) fn text(view: impl Collector) -> Result<String, fmt::Error> {
     let mut registry = Registry::with_prefix("etcd_lifeboat");
     registry.register_collector(Box::new(view));
@@ -19,7 +18,7 @@ pub(crate) fn text(view: impl Collector) -> Result<String, fmt::Error> {
     Ok(text)
 }
 
-/// Writes metrics one after another.
+/// Writes metrics in sequence. A gauge whose value is `None` is omitted.
 pub(crate) struct Metrics<'e>(DescriptorEncoder<'e>);
 
 impl<'e> Metrics<'e> {

@@ -1,7 +1,7 @@
-//! The metrics of a backup server. `docs/reference/metrics.md` explains each.
+//! Encodes the backup server's metrics, which `docs/reference/metrics.md` documents.
 //!
-//! When the backups become stale is a time and not a verdict: Prometheus compares it with its own clock, so a server that hangs is noticed,
-//! too.
+//! Staleness is exported as a timestamp, not a boolean. Prometheus compares it with its own clock,
+//! so it also detects a hung server.
 
 use crate::http::openmetrics::{Metrics, flag, number, seconds};
 use crate::state::ServerStatus;
@@ -14,7 +14,6 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use std::fmt;
 
-/// All reasons for failed runs.
 fn reasons() -> impl Iterator<Item = Reason> {
     let all = Reason::ALL.iter().copied();
     all.filter(|reason| *reason != Reason::Stopped)
@@ -52,7 +51,7 @@ impl Collector for ServerStatus {
     }
 }
 
-/// When a backup becomes stale, or 0 if there is none.
+/// Returns the Unix time at which the newest backup becomes stale, or 0 if there is no backup.
 fn stale_at(freshness: Freshness) -> Option<f64> {
     match freshness {
         Freshness::Fresh { until: at } => at.map(seconds),
@@ -79,7 +78,8 @@ impl ServerStatus {
         out.family(
             "failures",
             "Total number of failed backup runs, by reason",
-            // All reasons from the start: Prometheus does not see an increase if the first value of a counter is 1.
+            // Export every reason from the start, because Prometheus sees no increase in a counter
+            // whose first value is 1.
             reasons().map(|reason| {
                 let count = attempts.failures.get(&reason).copied().unwrap_or_default();
                 ([("reason", reason.name())], ConstCounter::new(count))
@@ -88,7 +88,7 @@ impl ServerStatus {
         out.gauge(
             "consecutive_failures",
             "Number of failed backup runs since the last successful one",
-            // Runs on a node without a voting member are no reason for an alert.
+            // Failures on a node without a voting member must not trigger an alert.
             number(attempts.consecutive_failures).filter(|_| !self.has_nothing_to_back_up()),
         )?;
         out.family(
@@ -106,7 +106,7 @@ impl ServerStatus {
         )
     }
 
-    /// Whether the node has no voting member, and never had one here: then no backup is missing.
+    /// Returns whether the node has neither a voting member nor a backup of an earlier one.
     fn has_nothing_to_back_up(&self) -> bool {
         let reason = self.attempts.reason;
         matches!(reason, Some(Reason::NoEtcd | Reason::Learner)) && self.kept.newest.is_none()
@@ -118,7 +118,7 @@ impl ServerStatus {
             "Time of the next scheduled backup run",
             self.next_due,
         )?;
-        // No value if no backup is due: backups are not enabled, or the node has nothing to back up.
+        // Omitted if backups are disabled or the node has nothing to back up.
         out.gauge(
             "stale_at_timestamp_seconds",
             "Time when the newest verified backup will be considered stale, or 0 if no \

@@ -1,4 +1,4 @@
-//! The operator's metrics. `docs/reference/metrics.md` explains each.
+//! Encodes the operator's metrics, which `docs/reference/metrics.md` documents.
 
 use crate::http::listener::Endpoints;
 use crate::http::openmetrics::{self, Metrics, flag, number, seconds};
@@ -11,7 +11,7 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use std::fmt;
 use std::sync::Arc;
 
-/// Serves the last state of the controllers.
+/// Serves metrics and readiness from the controllers' latest state.
 pub(crate) struct OperatorMetrics(pub(crate) Arc<SharedState>);
 
 impl Endpoints for OperatorMetrics {
@@ -19,7 +19,7 @@ impl Endpoints for OperatorMetrics {
         openmetrics::text(ServerStatus(self.0.snapshot()))
     }
 
-    // A replica that waits for the lease is ready.
+    // A replica that is waiting for the lease is ready.
     fn not_ready(&self) -> Option<String> {
         let state = self.0.snapshot();
         let not_evaluated = state.leader && state.evaluates && state.evaluated_at.is_none();

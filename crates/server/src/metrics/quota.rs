@@ -10,7 +10,8 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use std::fmt;
 
 impl ServerStatus {
-    /// The size of the database, and what is known of its space. What a stale backup says may be over.
+    /// Returns the database size and quota usage recorded in the newest backup. Returns `None` if
+    /// that backup is stale, because the figures may be outdated.
     fn space(&self) -> Option<(u64, &SpaceRecord)> {
         let newest = self.kept.newest.as_ref()?;
         let is_fresh = matches!(self.freshness, Some(Freshness::Fresh { .. }));
@@ -18,7 +19,7 @@ impl ServerStatus {
         Some((newest.snapshot.size_bytes, space))
     }
 
-    /// What to do, if an etcd of the node is full or will be.
+    /// Returns a warning if an etcd instance on the node is at or approaching its quota.
     #[cfg(feature = "kubernetes")]
     pub(crate) fn space_warning(&self) -> Option<String> {
         let now = jiff::Timestamp::now();

@@ -7,10 +7,10 @@ use std::fmt;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// A member that fills again within a day needs less in it, and not one pause after another.
+/// A member that fills up again within a day needs less data, not repeated pauses.
 const REST: Duration = Duration::from_secs(20 * 3600);
 
-/// How the last one went. Empty if there was none since the start.
+/// The outcome of the last defragmentation. Empty if there has been none since startup.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LastDefragmentation {
     pub(crate) ended_at: Option<Timestamp>,
@@ -19,10 +19,10 @@ pub(crate) struct LastDefragmentation {
 
 #[derive(Debug, Default)]
 pub(crate) struct DefragmentState {
-    /// By the annotation of the cluster.
+    /// The window set by the annotation on the `Backup`.
     window: Mutex<Option<Window>>,
     last: Mutex<LastDefragmentation>,
-    /// When the member was last defragmented, also without success.
+    /// When defragmentation was last attempted, whether or not it succeeded.
     tried: Mutex<Option<Instant>>,
 }
 
@@ -52,7 +52,7 @@ impl DefragmentState {
         self.rest();
     }
 
-    /// Another pause comes a day later at the earliest.
+    /// Postpones the next attempt by `REST`.
     pub(crate) fn rest(&self) {
         *locked(&self.tried) = Some(Instant::now());
     }

@@ -14,10 +14,10 @@ use repository::directory::{Entry, Kind, Repository, Space, describe_imported};
 use repository::prune::history_cost;
 use std::collections::BTreeMap;
 
-/// How many of the newest backups are kept in memory, for a `NodeBackup`.
+/// How many of the newest backups are kept in memory for the `NodeBackup`.
 pub(crate) const MAX_LISTED_BACKUPS: usize = 20;
 
-/// A proven backup.
+/// A verified backup.
 // Only a `NodeBackup` shows all fields.
 #[cfg_attr(not(feature = "kubernetes"), allow(dead_code))]
 #[derive(Debug, Clone)]
@@ -27,57 +27,58 @@ pub(crate) struct RetainedBackup {
     pub(crate) record: Record,
 }
 
-/// The content of the repository, made by any process.
+/// The contents of the repository, including backups taken by other processes.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Inventory {
-    /// The newest proven backup.
+    /// The newest verified backup.
     pub(crate) newest: Option<Record>,
-    /// The newest proven backups, by name.
+    /// The newest verified backups, newest first.
     pub(crate) entries: Vec<RetainedBackup>,
-    /// The newest verified backups that this node did not make. They count for nothing else here.
+    /// The newest verified backups that this node did not take. They are listed but not counted.
     pub(crate) imported: Vec<RetainedBackup>,
-    /// Names the imported backups, if there are any.
+    /// A description of the imported backups, if there are any.
     pub(crate) imported_summary: Option<String>,
-    /// When this server's newest backup was complete.
+    /// When this server's newest backup completed.
     pub(crate) last_success: Option<Timestamp>,
-    /// Proven backups by origin and cluster id.
+    /// The number of verified backups by origin and cluster ID.
     pub(crate) lineages: BTreeMap<(String, String), u64>,
-    /// Number of proven backups of the history.
+    /// The number of verified backups kept by tiered retention.
     pub(crate) history: u64,
-    /// When the oldest of them was started.
+    /// The start time of the oldest backup kept by tiered retention.
     pub(crate) oldest_history: Option<Timestamp>,
-    /// What a backup of the history costs.
+    /// The disk space that each tiered backup costs.
     pub(crate) history_cost: Option<Cost>,
-    /// Damaged backups: name and reason.
+    /// The name and problem of each corrupt backup.
     pub(crate) unreadable: Vec<(String, String)>,
-    /// Intact backups that a restore would refuse, newer than all verified ones: name and reason.
+    /// The name and problem of each intact but unrestorable backup since the last verified one.
     pub(crate) not_restorable: Vec<(String, String)>,
     pub(crate) held: u64,
     pub(crate) space: Option<Space>,
     /// Why the repository could not be read.
     pub(crate) problem: Option<String>,
-    /// A warning if the backups are in memory.
+    /// A warning if the repository is on an in-memory filesystem.
     pub(crate) in_memory: Option<String>,
     // Only a `NodeBackup` shows it.
     #[cfg_attr(not(feature = "kubernetes"), allow(dead_code))]
-    /// What waits for a person, if the node was restored and that has not ended.
+    /// Instructions for the administrator if a restore on this node is unfinished.
     pub(crate) waits: Option<String>,
-    /// From when to when the change log reaches.
+    /// The period that the change log covers.
     pub(crate) changes: Option<Reach>,
     pub(crate) former: Vec<PreviousCluster>,
-    /// The content of the repositories of other etcds, by the name of the etcd.
+    /// The inventories of additional etcd instances, by instance name.
     pub(crate) others: BTreeMap<String, Box<Inventory>>,
 }
 
-/// A time that is further in the future is wrong, or this clock is wrong.
+/// A timestamp further in the future than this means that a clock is or was wrong.
 const CLOCKS_DIFFER: SignedDuration = SignedDuration::from_hours(1);
 
-/// Whether a time is not in the future. A backup with a time in the future would stay up to date for too long.
+/// Returns whether `time` has passed, allowing for clock skew. A backup dated in the future would
+/// otherwise count as fresh for too long.
 pub(crate) fn has_come(time: Timestamp, now: Timestamp) -> bool {
     time.duration_since(now) <= CLOCKS_DIFFER
 }
 
-/// The content of the repository of another etcd. If it cannot be read, that is its problem.
+/// Scans the repository of an additional etcd instance. A read error is stored in `problem`.
 pub(crate) fn content_of_other(repository: &Repository, now: Timestamp) -> Inventory {
     match repository.entries() {
         Ok(entries) => kept(&entries, None, now),
@@ -88,7 +89,7 @@ pub(crate) fn content_of_other(repository: &Repository, now: Timestamp) -> Inven
     }
 }
 
-/// The content of a repository by its list of backups, the newest first.
+/// Builds an inventory from `entries`, which must be sorted newest first.
 pub(crate) fn kept(entries: &[Entry], space: Option<Space>, now: Timestamp) -> Inventory {
     let mut kept = Inventory {
         history_cost: space.map(|space| history_cost(entries, ORIGIN, space)),
@@ -151,8 +152,8 @@ pub(crate) fn kept(entries: &[Entry], space: Option<Space>, now: Timestamp) -> I
 }
 
 impl Inventory {
-    /// The backups that a `NodeBackup` lists. Readers take the first one as the node's newest, so
-    /// imported backups only follow local ones. `export` finds them there by name.
+    /// Returns the backups that a `NodeBackup` lists. Readers take the first as the node's newest,
+    /// so imported backups only follow local ones. `export` finds them there by name.
     #[cfg(feature = "kubernetes")]
     pub(crate) fn listed(&self) -> impl Iterator<Item = &RetainedBackup> {
         let imported = self.imported.iter().filter(|_| !self.entries.is_empty());
@@ -169,7 +170,7 @@ impl Inventory {
         freshness::judge(schedule, zone, newest, newest.unwrap_or(now), now)
     }
 
-    /// The former cluster that ended not long ago.
+    /// Returns a previous cluster that ended recently, if there is one.
     pub(crate) fn cluster_changed(&self, now: Timestamp) -> Option<&PreviousCluster> {
         self.former.iter().find(|former| former.is_news(now))
     }

@@ -1,4 +1,8 @@
-//! Holds the state of the backup runs and the repository, for metrics, health checks and the `NodeBackup`.
+//! Holds the server state that metrics, health checks and the `NodeBackup` report.
+//!
+//! The main loop and the background tasks update `ServerState`; readers take a `ServerStatus`
+//! snapshot. `inventory` and `previous_clusters` describe the repository, and `defrag`,
+//! `upgrade_readiness` and `uploads` hold the results of the corresponding tasks.
 
 mod defrag;
 pub(crate) mod inventory;
@@ -35,84 +39,78 @@ use std::time::{Duration, Instant};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 
-/// A disk that takes longer counts as hanging.
+/// The disk is considered hung if a scan takes longer than this.
 const LOOK_WITHIN: Duration = Duration::from_secs(10);
-/// Maximum number of messages about backups removed for space that wait for an event.
+/// The number of messages about backups deleted for space that are queued for Kubernetes events.
 const NEWS: usize = 16;
-/// How often the repository is read. It is also read after each run.
+/// How often the repository is scanned. It is also scanned after each backup run.
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Settings that do not change while the server runs.
 pub(crate) struct StaticConfig {
     pub(crate) repository: PathBuf,
-    /// Bytes to keep free, if set.
+    /// The free space to maintain, if configured.
     pub(crate) reserve_bytes: Option<u64>,
-    /// The root directory of the node.
     pub(crate) host_root: PathBuf,
 }
 
-/// Runs since the server started.
+/// Statistics about backup runs since the server started.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Attempts {
-    /// When the last run started, also if it is still running.
+    /// When the last run started. It may still be in progress.
     pub(crate) last: Option<Timestamp>,
     /// When the last finished run started.
     pub(crate) last_ended: Option<Timestamp>,
     pub(crate) successes: u64,
-    /// Failures by their reason.
     pub(crate) failures: BTreeMap<Reason, u64>,
     pub(crate) consecutive_failures: u64,
-    /// The reason of the last run, if it failed, as a label value.
+    /// The failure reason of the last run, if it failed.
     pub(crate) reason: Option<Reason>,
-    /// The message of the last run, if it failed.
+    /// The error message of the last run, if it failed.
     pub(crate) problem: Option<String>,
-    /// Number of proven backups that were removed for space.
+    /// The number of verified backups deleted to free disk space.
     pub(crate) given_up: u64,
-    /// The newest messages about these removals.
+    /// The most recent messages about backups deleted to free disk space.
     pub(crate) news_of_given_up: VecDeque<String>,
 }
 
-/// An etcd of the node that has only a part of the objects.
+/// An additional etcd instance on the node, which stores only some resources, such as Events.
 #[cfg_attr(not(feature = "kubernetes"), allow(dead_code))]
 #[derive(Debug, Clone)]
 pub(crate) struct OtherEtcd {
     pub(crate) name: String,
     pub(crate) newest: Option<RetainedBackup>,
-    /// Number of its proven backups.
+    /// The number of verified backups.
     pub(crate) kept: u64,
-    /// What is wrong, if something is.
     pub(crate) problem: Option<String>,
     pub(crate) freshness: Option<Freshness>,
 }
 
-/// The disk space of some backups.
+/// The measured disk usage of a set of backups.
 struct Used {
     places: Vec<PathBuf>,
     bytes: u64,
-    /// How long it took to find out, and when that was.
+    /// How long the measurement took.
     took: Duration,
     since: Instant,
 }
 
-/// The complete state at one moment.
+/// A snapshot of the server's state.
 #[derive(Debug, Clone)]
 pub(crate) struct ServerStatus {
     pub(crate) plan: Plan,
-    /// Whether another server works on the repository, and this one waits.
+    /// Whether another server holds the server lock.
     pub(crate) standby: bool,
     pub(crate) attempts: Attempts,
     pub(crate) kept: Inventory,
-    /// The disk space that all backups use together.
+    /// The total disk space used by all backups.
     pub(crate) used_bytes: Option<u64>,
     pub(crate) reserve_bytes: Option<u64>,
     pub(crate) next_due: Option<Timestamp>,
-    /// Whether the newest proven backup is stale.
     pub(crate) freshness: Option<Freshness>,
-    /// The other etcds of the node.
     pub(crate) others: Vec<OtherEtcd>,
-    /// The copies off the node, and when they become stale.
+    /// The state of off-site backups, and when they become stale.
     pub(crate) offsite: Option<(OffsiteState, Option<Timestamp>)>,
-    /// Why the change log cannot be continued.
     pub(crate) change_log_problem: Option<String>,
     pub(crate) defragmentation: LastDefragmentation,
     pub(crate) next_upgrade: Option<UpgradeReadiness>,
@@ -122,25 +120,24 @@ pub(crate) struct ServerState {
     fixed: StaticConfig,
     plan: watch::Receiver<Plan>,
     standby: AtomicBool,
-    /// Whether it was asked if another server works on the repository.
+    /// Whether the server lock has been checked at least once.
     seat_is_known: AtomicBool,
     state: Mutex<(Attempts, Inventory)>,
     used: Mutex<Option<Used>>,
     former: PreviousClusters,
-    /// Why the last run failed, if it did, for each other etcd that was found since the start.
+    /// The error of the last run, if any, for each additional etcd instance found since startup.
     other_runs: Mutex<BTreeMap<String, Option<String>>>,
     offsite: Mutex<Option<OffsiteState>>,
-    /// Why the change log could not be continued the last time.
     change_log_problem: Mutex<Option<String>>,
-    /// What the keys begin with that nobody wants in the change log. `None` as long as that is not known.
+    /// The key prefixes excluded from the change log. `None` until they are known.
     left_out_of_changes: Mutex<Option<Vec<String>>>,
     pub(crate) defragment: DefragmentState,
-    /// The source that the annotation of the `Backup` requests. It overrides the flag.
+    /// The snapshot source set by the annotation on the `Backup`. It overrides the flag.
     pub(crate) source: watch::Sender<Option<policy::metadata::SnapshotSource>>,
-    /// `None` as long as it is not known.
+    /// `None` until the first upgrade check succeeds.
     next_upgrade: Mutex<Option<UpgradeReadiness>>,
     changed: Notify,
-    /// Whether the repository was read, or could not be.
+    /// Whether a scan of the repository has been attempted.
     looked: watch::Sender<bool>,
 }
 
@@ -166,32 +163,30 @@ impl ServerState {
         }
     }
 
-    /// Receives a message each time the repository was read.
+    /// Returns a receiver that is notified after each scan of the repository.
     pub(crate) fn repository_reads(&self) -> watch::Receiver<bool> {
         self.looked.subscribe()
     }
 
-    /// The directory of the backups.
     pub(crate) fn repository(&self) -> &Path {
         &self.fixed.repository
     }
 
-    /// What the server does at the moment.
     pub(crate) fn plan(&self) -> Plan {
         self.plan.borrow().clone()
     }
 
-    /// Waits until the repository was read for the first time.
+    /// Waits for the first scan of the repository.
     pub(crate) async fn first_look(&self) {
         let _ = self.repository_reads().wait_for(|looked| *looked).await;
     }
 
-    /// Whether this server reports what is on the node. If another one works on the repository, that one does.
+    /// Returns whether this server is responsible for the node, that is, known not to be on
+    /// standby.
     pub(crate) fn reports(&self) -> bool {
         self.seat_is_known.load(Ordering::Relaxed) && !self.standby.load(Ordering::Relaxed)
     }
 
-    /// Notes whether another server works on the repository.
     pub(crate) fn set_standby(&self, standby: bool) {
         let before = self.standby.swap(standby, Ordering::Relaxed);
         let was_known = self.seat_is_known.swap(true, Ordering::Relaxed);
@@ -232,12 +227,11 @@ impl ServerState {
         self.state().1.newest.is_some()
     }
 
-    /// Why the last run failed, if it did.
     pub(crate) fn last_failure(&self) -> Option<Reason> {
         self.state().0.reason
     }
 
-    /// Reads the repository again now.
+    /// Triggers an immediate scan of the repository.
     pub(crate) fn look_again(&self) {
         self.changed.notify_one();
     }
@@ -246,7 +240,6 @@ impl ServerState {
         self.offsite.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes what is new about the copies off the node.
     #[cfg(feature = "offsite")]
     pub(crate) fn update_offsite(&self, change: impl FnOnce(&mut Option<OffsiteState>)) {
         change(&mut self.offsite());
@@ -259,7 +252,7 @@ impl ServerState {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes how a run for another etcd ended.
+    /// Records the outcome of a backup run for an additional etcd instance.
     pub(crate) fn other_ended(&self, name: &str, problem: Option<String>) {
         let mut runs = self.other_runs();
         runs.insert(name.into(), problem);
@@ -272,7 +265,6 @@ impl ServerState {
         problem.unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes whether the change log could be continued.
     pub(crate) fn change_log_ended(&self, problem: Option<String>) {
         *self.change_log_problem() = problem;
     }
@@ -282,24 +274,24 @@ impl ServerState {
         found.unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes what breaks the next upgrade. Returns whether that is news.
+    /// Stores the result of an upgrade check. Returns whether the findings have changed.
     pub(crate) fn next_upgrade_is(&self, found: UpgradeReadiness) -> bool {
         let before = self.next_upgrade().replace(found.clone());
         self.changed.notify_one();
         before.is_none_or(|before| !before.says_the_same(&found))
     }
 
-    /// The newest proven backup of the main etcd.
+    /// Returns the newest verified backup of the main etcd instance.
     pub(crate) fn newest_backup(&self) -> Option<RetainedBackup> {
         self.state().1.entries.first().cloned()
     }
 
-    /// Forgets the runs for other etcds that are no longer on the node.
+    /// Discards the run outcomes of additional etcd instances that are not in `names`.
     pub(crate) fn others_are(&self, names: &BTreeSet<String>) {
         self.other_runs().retain(|name, _| names.contains(name));
     }
 
-    /// Logs and counts an event of a run.
+    /// Logs an event from a backup run, and counts backups deleted to free disk space.
     pub(crate) fn record_event(&self, event: &RunEvent) {
         if event.is_warning() {
             tracing::warn!("{event}");
@@ -317,14 +309,15 @@ impl ServerState {
         }
     }
 
-    /// The number of proven backups that were removed for space, and the newest messages about them.
+    /// Returns how many verified backups were deleted for space, and the latest messages about
+    /// them.
     #[cfg_attr(not(feature = "kubernetes"), allow(dead_code))]
     pub(crate) fn given_up(&self) -> (u64, VecDeque<String>) {
         let attempts = &self.state().0;
         (attempts.given_up, attempts.news_of_given_up.clone())
     }
 
-    /// Reads the repository again and again. A hanging disk blocks at most one thread.
+    /// Scans the repository periodically. A hung disk blocks at most one scan thread.
     pub(crate) async fn watch(self: std::sync::Arc<Self>) {
         let mut looking = None;
         let mut measuring: Option<JoinHandle<()>> = None;
@@ -333,7 +326,7 @@ impl ServerState {
                 let state = self.clone();
                 tokio::task::spawn_blocking(move || state.read_repository())
             });
-            // The last known content stays and becomes older. The problem is reported with it.
+            // On failure, keep the last known inventory and report the problem with it.
             match tokio::time::timeout(LOOK_WITHIN, &mut look).await {
                 Ok(Ok(())) => {}
                 Ok(Err(_)) => {
@@ -363,7 +356,7 @@ impl ServerState {
 
     fn restore_that_waits(&self) -> Option<String> {
         let journal = JournalFile::of_node(&self.fixed.host_root).read();
-        // One that cannot be read is shown by `cluster-restore`.
+        // `cluster-restore` reports an unreadable journal.
         let journal = journal.ok()??;
         Some(match journal.next {
             Step::Continue => {
@@ -381,8 +374,8 @@ impl ServerState {
         })
     }
 
-    /// Finds out how much of the disk the backups use. On a slow disk this takes long, so nothing waits for it, and it is done seldom, and
-    /// only when the list of backups has changed.
+    /// Measures the disk usage of all backups. This can be slow, so it runs in the background, is
+    /// rate-limited and is skipped unless the list of backups has changed.
     fn measure(&self) {
         const PART_OF_TIME: u32 = 60;
         let all =
@@ -439,11 +432,11 @@ impl ServerState {
         });
         let kept = match opened {
             Ok(kept) => kept,
-            // The first run creates it.
+            // The first backup run creates the directory.
             Err(RepositoryError::NotADirectory { .. }) if !self.fixed.repository.exists() => {
                 Inventory::default()
             }
-            // What was known stays and becomes older, as with a disk that hangs.
+            // Keep the last known inventory, as for a hung disk.
             Err(error) => Inventory {
                 problem: Some(error.to_string()),
                 ..self.state().1.clone()
@@ -508,7 +501,7 @@ impl ServerState {
 }
 
 impl ServerState {
-    /// The other etcds: those that were found, and those that have backups.
+    /// Returns the additional etcd instances that were discovered or have backups.
     fn others(
         &self,
         kept: &Inventory,
@@ -527,7 +520,7 @@ impl ServerState {
                 newest: kept.entries.first().cloned(),
                 kept: kept.lineages.values().sum(),
                 problem: problem.or_else(|| run.cloned().flatten()),
-                // One that is no longer there has nothing to back up.
+                // An instance that has left the node has nothing to back up.
                 freshness: settings
                     .filter(|_| run.is_some())
                     .map(|set| kept.freshness(&set.schedule, &set.zone, now)),
@@ -548,16 +541,16 @@ impl Endpoints for ServerState {
 }
 
 impl ServerStatus {
-    /// Whether the token in the newest backup does not fit it.
+    /// Returns whether the server token in the newest backup does not match its snapshot.
     pub(crate) fn has_wrong_token(&self) -> bool {
         let found = self.next_upgrade.as_ref();
         found.is_some_and(|found| found.wrong_token.is_some())
     }
 
-    /// Why no history is kept, although nobody has decided that.
+    /// Returns why tiered retention is inactive even though the user has not disabled it.
     pub(crate) fn history_off(&self) -> Option<&'static str> {
         let keep = self.plan.settings()?.keep;
-        // The first backup shares nothing with another one.
+        // The first backup has no other backup to share data with.
         let of_own = self.kept.lineages.iter();
         let of_own = of_own.filter(|((origin, _), _)| origin == ORIGIN);
         let has_several = of_own.map(|(_, number)| *number).sum::<u64>() > 1;
@@ -585,7 +578,7 @@ impl ServerStatus {
         )
     }
 
-    /// Why the node has no backup that is up to date, or `None` if it has one.
+    /// Returns why the node has no up-to-date backup, or `None` if it has one.
     pub(crate) fn not_ready(&self) -> Option<String> {
         if self.plan.settings().is_none() || self.standby {
             return None;

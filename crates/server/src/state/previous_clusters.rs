@@ -5,15 +5,14 @@ use repository::directory::{Entry, Repository};
 use repository::timeline::Timeline;
 use std::sync::{Mutex, PoisonError};
 
-/// So long a person should look whether etcd was restored or emptied on purpose.
+/// How long a reset or restore is reported, so that the user can check that it was intended.
 const NEWS: SignedDuration = SignedDuration::from_hours(7 * 24);
 
-/// A former cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PreviousCluster {
-    /// Its newest backup.
+    /// The name of the cluster's newest backup.
     pub(crate) backup: String,
-    /// For people.
+    /// A description of the incarnation for the user.
     pub(crate) life: String,
     pub(crate) ended: Timestamp,
 }
@@ -24,12 +23,12 @@ impl PreviousCluster {
     }
 }
 
-/// What was found out, and for which backups. Another answer needs another backup.
+/// Caches the previous clusters by the list of backup names, which determines them.
 #[derive(Default)]
 pub(crate) struct PreviousClusters(Mutex<(Vec<String>, Vec<PreviousCluster>)>);
 
 impl PreviousClusters {
-    /// Those of a repository. What cannot be read now stays as it was known.
+    /// Returns the previous clusters in `repository`, or the cached ones if it cannot be read.
     pub(crate) fn load(&self, repository: &Repository, entries: &[Entry]) -> Vec<PreviousCluster> {
         // An imported backup does not mean that etcd was restored or reset on this node.
         let local = entries.iter().filter(|entry| !entry.is_imported());

@@ -1,3 +1,5 @@
+//! Tests the readiness that the server state reports.
+
 use super::*;
 use jiff::tz::TimeZone;
 use policy::retention::tiers::Keep;

@@ -3,36 +3,33 @@
 use jiff::Timestamp;
 use upgrade_check::{Answer, BOOTSTRAP_TOKEN, DISRUPTION_BUDGETS};
 
-/// How many findings are named. `upgrade-check` shows all.
+/// The number of findings to report. `upgrade-check` shows all of them.
 const NAMED: usize = 10;
 
-/// What was found.
 #[cfg_attr(not(feature = "kubernetes"), allow(dead_code))]
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct UpgradeReadiness {
     pub(crate) checked_at: Timestamp,
-    /// The next minor release.
+    /// The next minor release of Kubernetes.
     pub(crate) to: String,
-    /// What blocks the upgrade. Empty if nothing is known that does.
+    /// The findings that block the upgrade.
     pub(crate) blocked_by: Vec<String>,
-    /// Why no server of k3s or RKE2 can start from the newest backup.
+    /// Why no k3s or RKE2 server could start from the newest backup.
     pub(crate) wrong_token: Option<String>,
 }
 
 impl UpgradeReadiness {
-    /// Whether a person has something to do.
     pub(crate) fn is_bad(&self) -> bool {
         self.wrong_token.is_some() || !self.blocked_by.is_empty()
     }
 
-    /// Whether the same was found.
     pub(crate) fn says_the_same(&self, other: &Self) -> bool {
         (&self.to, &self.blocked_by, &self.wrong_token)
             == (&other.to, &other.blocked_by, &other.wrong_token)
     }
 
     pub(crate) fn new(answer: &Answer) -> Self {
-        // Many clusters have a pod that must not be away. That only matters when its node is drained.
+        // Many clusters have a strict PodDisruptionBudget, which matters only during a node drain.
         let blocking = answer
             .findings
             .iter()

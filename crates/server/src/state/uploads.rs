@@ -8,49 +8,48 @@ use policy::schedule::uploads::{Times, stale_at};
 use prometheus_client::metrics::counter::ConstCounter;
 use std::fmt;
 
-/// A backup that has a copy.
+/// A backup that has been uploaded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct CopiedBackup {
     pub(crate) name: String,
     pub(crate) revision: i64,
     pub(crate) copied_at: Timestamp,
     pub(crate) expires_at: Timestamp,
-    /// Missing if it was copied before the server started.
+    /// `None` if the backup was uploaded before the server started.
     pub(crate) sent_bytes: Option<u64>,
-    /// As hex digits.
+    /// Hex-encoded.
     pub(crate) lineage: String,
 }
 
-/// What the node found when it last looked at its copies.
+/// The result of the node's last check of its off-site backups.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct CheckedCopies {
-    /// When names and sizes were compared with what the store lists.
+    /// When object names and sizes were last compared with the store's listing.
     pub(crate) listed_at: Option<Timestamp>,
-    /// When some data was read back. `None` if never.
+    /// When a sample of the data was last read back.
     pub(crate) read_at: Option<Timestamp>,
-    /// How many copies cannot come back.
+    /// The number of off-site backups that cannot be restored.
     pub(crate) lost: u64,
-    /// What people must know of them.
     pub(crate) problem: Option<String>,
-    /// The newest copy of another server that copies there under the same names.
+    /// The newest off-site backup from another server that uploads under the same names.
     pub(crate) other_server: Option<String>,
 }
 
 #[derive(Debug, Clone)]
 pub(crate) struct OffsiteState {
-    /// Where the copies are.
+    /// The destination URL.
     pub(crate) place: String,
-    /// When copies are due. `None` if that cannot be read.
+    /// The upload schedule. `None` if the configuration is invalid.
     pub(crate) times: Option<Times>,
     pub(crate) last: Option<CopiedBackup>,
-    /// When the first backup after it was proven. Retention may have removed that one since.
+    /// When the first backup since the last upload was verified. It may have been pruned since.
     pub(crate) waits_since: Option<Timestamp>,
-    /// The public key with which the node signs, as hex digits.
+    /// The node's public signing key, hex-encoded.
     pub(crate) signer: String,
-    /// When a person last proved that the copies can be decrypted.
+    /// When an administrator last verified that the off-site backups can be decrypted.
     pub(crate) decrypted_at: Option<Timestamp>,
     pub(crate) checked: CheckedCopies,
-    /// Why the last try failed, if it did.
+    /// The error of the last attempt, if it failed.
     pub(crate) problem: Option<String>,
     pub(crate) successes: u64,
     pub(crate) failures: u64,
@@ -74,7 +73,7 @@ impl OffsiteState {
         }
     }
 
-    /// Notes which backups wait for a copy.
+    /// Updates `waits_since` from the backups that have not been uploaded yet.
     pub(crate) fn look_at(&mut self, kept: &Inventory) {
         let last = self.last.as_ref();
         let without_copy = kept
@@ -85,7 +84,8 @@ impl OffsiteState {
         self.waits_since = oldest.map(|oldest| self.waits_since.unwrap_or(oldest));
     }
 
-    /// When the copies become stale. `None` if the schedule has no more due times, or if there was nothing to copy yet.
+    /// Returns when the off-site backups become stale, or `None` if the schedule has no future runs
+    /// or there has been nothing to upload yet.
     pub(crate) fn stale_at(&self, backups: Option<&Settings>) -> Option<Timestamp> {
         let copied_at = self.last.as_ref().map(|last| last.copied_at);
         let backups = backups.map(|backups| Times {

@@ -2,15 +2,15 @@
 
 use std::time::{Duration, Instant};
 
-/// Every five minutes, the API server compacts up to the revision that etcd had five minutes earlier
-/// (kubernetes/apiserver: `pkg/storage/etcd3/compact.go`). Snapshots at this interval miss nothing.
+/// Every five minutes, the API server compacts up to the revision from five minutes earlier
+/// (kubernetes/apiserver: `pkg/storage/etcd3/compact.go`), so this interval misses nothing.
 const MAX_INTERVAL: Duration = Duration::from_secs(4 * 60);
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
-/// Catching up may take this fraction of the time.
+/// Catching up may take at most a tenth of the time.
 const PART_OF_TIME: u32 = 10;
 
-/// The first snapshot is allowed at once. If more are needed in quick succession, the interval doubles
-/// each time.
+/// Allows the first snapshot immediately, then doubles the interval while more are needed in quick
+/// succession.
 #[derive(Default)]
 pub(super) struct CatchUpLimit {
     /// When the last snapshot began, and the interval until the next one.
@@ -18,7 +18,7 @@ pub(super) struct CatchUpLimit {
 }
 
 impl CatchUpLimit {
-    /// How long the next snapshot has to wait.
+    /// Returns how long the next snapshot must wait.
     pub(super) fn delay(&self, now: Instant) -> Duration {
         let allowed_at = self.last.map_or(now, |(began, interval)| began + interval);
         allowed_at.saturating_duration_since(now)
@@ -26,7 +26,7 @@ impl CatchUpLimit {
 
     /// Records an attempt, whether or not it succeeded.
     pub(super) fn record(&mut self, began: Instant, took: Duration) {
-        // The previous snapshot counts only if this one was needed about as soon as it was allowed.
+        // Back off only if this snapshot was needed soon after it was allowed.
         let repeated = self
             .last
             .filter(|(at, interval)| began < *at + 2 * *interval);
@@ -42,7 +42,7 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    /// The seconds between snapshots that take `took` and are always needed.
+    /// Returns the seconds between snapshots that each take `took` and are always needed.
     fn intervals(took: Duration) -> Vec<u64> {
         let (mut limit, mut now) = (CatchUpLimit::default(), Instant::now());
         assert_eq!(limit.delay(now), Duration::ZERO);

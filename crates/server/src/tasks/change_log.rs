@@ -1,7 +1,7 @@
-//! Keeps the change log up to date from a watch on the member. While there is no watch, the log reads
-//! each new backup instead.
+//! Keeps the change log up to date from a watch on the member, or from each new backup while there
+//! is no watch.
 //!
-//! No backup fails because of the change log.
+//! A change log failure never fails a backup.
 
 use crate::plan::ORIGIN;
 use crate::state::ServerState;
@@ -21,20 +21,21 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{Mutex, Notify};
 
-/// How often the server checks the member, and whether a command is waiting for the newest changes.
+/// How often the server checks the member and polls for flush requests from commands.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Each flush creates a segment and syncs four times on a disk that etcd may share.
+/// Each flush creates a segment and calls fsync four times on a disk that etcd may share.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(60);
 /// How long the change log has to write its pending changes when the server stops.
 pub(crate) const FINAL_FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
-/// No further merge begins after this time, so that changes do not wait for long.
+/// No new merge starts after this long, so that pending changes are not held up.
 const MERGE_TIME: Duration = Duration::from_secs(10);
-/// A waiting command can afford this delay before a snapshot; a longer one is reported to it.
+/// The longest delay before a snapshot that a waiting command tolerates. Longer delays are reported
+/// to the command.
 const MAX_SILENT_DELAY: Duration = Duration::from_secs(8);
 const UNRECORDED: &str = "etcd was restored or its history was compacted; the change log will \
     resume with the next write to etcd";
 
-/// Tests can shorten the interval in a debug build.
+/// Returns the flush interval, which tests can override in debug builds.
 fn flush_interval() -> Duration {
     #[cfg(debug_assertions)]
     if let Ok(seconds) = std::env::var("LIFEBOAT_TEST_READ_CHANGES_EVERY_S") {
@@ -48,7 +49,7 @@ pub(crate) struct ChangeLogTask<'s> {
     pub(crate) backup_path: &'s Path,
     pub(crate) stop: &'s Stop,
     pub(crate) state: &'s ServerState,
-    /// Held while a snapshot is read, because the disk may have room for only one at a time.
+    /// Held while a snapshot is read, because the disk may have space for only one at a time.
     pub(crate) writes: &'s Mutex<()>,
     /// Asks [`Self::run`] to write the pending changes and return.
     pub(crate) finish: Notify,
@@ -56,7 +57,7 @@ pub(crate) struct ChangeLogTask<'s> {
 
 #[derive(Default)]
 struct State {
-    /// Separate from that of the backups, which must not fail if only this work hangs.
+    /// A separate watchdog, so that a hang in this task does not fail backups.
     disk: Disk,
     follower: Option<Follower>,
     /// The newest backup that the log has tried to read.
@@ -64,18 +65,18 @@ struct State {
     /// Why the log cannot continue without a snapshot.
     snapshot_reason: Option<String>,
     limit: CatchUpLimit,
-    /// Why no further snapshot is taken until the log has read a new backup.
+    /// A persistent error that suspends snapshots until the log has read a new backup.
     lasting_problem: Option<String>,
     /// Whether the current attempt has brought the log up to date.
     is_current: bool,
     failures: u32,
-    /// The problem that was logged last, so that it is not logged again.
+    /// The last problem logged, to avoid repeating it.
     logged: Option<String>,
 }
 
-/// Why an attempt to follow the member has ended.
+/// Why an attempt to follow the member ended.
 enum Interruption {
-    /// The server is on standby or not ready; the backups report any problem.
+    /// The server is on standby or not ready. Backup runs report any underlying problem.
     NotReady,
     /// A snapshot is needed, and is allowed after this delay.
     RateLimited(Duration),
@@ -90,7 +91,7 @@ impl<E: Into<ChangeLogError>> From<E> for Interruption {
     }
 }
 
-/// The text of a problem. It omits how long a disk has hung, so that it is logged only once.
+/// Formats `problem` without the duration of a disk hang, so that it is logged only once.
 fn text_of(problem: &ChangeLogError) -> String {
     match problem {
         ChangeLogError::DiskHangs(hangs) => hangs.at_first().to_string(),
@@ -102,7 +103,7 @@ impl ChangeLogTask<'_> {
     /// Runs until `finish` is notified.
     pub(crate) async fn run(&self) {
         let mut state = State::default();
-        // After a stop signal, the last flush runs while a backup is still ending.
+        // After a stop signal, the final flush runs while any backup is still shutting down.
         let is_finished = tokio::select! {
             () = self.keep(&mut state) => false,
             () = self.stop.wait() => false,
@@ -135,13 +136,13 @@ impl ChangeLogTask<'_> {
                     state.snapshot_reason = Some(error.to_string());
                     continue;
                 }
-                // Reconnect at once. A lasting problem shows in the next attempt.
+                // Reconnect immediately. A persistent problem resurfaces in the next attempt.
                 Interruption::Failed(ChangeLogError::Paused) => continue,
                 Interruption::Failed(_) if state.is_current => continue,
                 Interruption::Failed(error) => {
                     state.failures = state.failures.saturating_add(1);
                     self.report_problem(state, &error);
-                    // Reconnecting soon after a restart of etcd saves a snapshot, and costs it nothing.
+                    // Reconnecting soon after an etcd restart is cheap and avoids a snapshot.
                     let delay = if error.is_refused_connection() {
                         POLL_INTERVAL
                     } else {
@@ -157,7 +158,7 @@ impl ChangeLogTask<'_> {
         }
     }
 
-    /// Waits until the delay has passed, there is a new backup, or a command asks for the newest changes.
+    /// Waits until `delay` has elapsed, a new backup exists or a command requests a flush.
     async fn wait(&self, state: &mut State, delay: Duration) {
         let until = Instant::now() + delay;
         let mut reads = self.state.repository_reads();
@@ -176,7 +177,7 @@ impl ChangeLogTask<'_> {
         let mut flushed_at: Option<Instant> = None;
         let mut stalled_since: Option<Instant> = None;
         while self.state.reports() {
-            // A command is waiting for the changes that were made before it asked, so this comes first.
+            // Read requests before syncing, so that the flush covers all changes made before them.
             let wishes = self.wishes(state).await;
             let Some(follower) = &mut state.follower else {
                 break;
@@ -220,7 +221,7 @@ impl ChangeLogTask<'_> {
         Err(Interruption::NotReady)
     }
 
-    /// Opens the log, and reads the newest backup into it if that is new.
+    /// Opens the log and imports the newest backup, unless it has already been read.
     async fn open(&self, state: &mut State) -> Result<(Repository, ChangeLog), Interruption> {
         if !self.state.reports() {
             return Err(Interruption::NotReady);
@@ -258,7 +259,7 @@ impl ChangeLogTask<'_> {
                     }
                 }
                 Err(ChangeLogError::Stopped) => return Err(Interruption::NotReady),
-                // The member has the same changes, unless it has compacted them.
+                // The watch can still deliver these changes, unless etcd has compacted them.
                 Err(error) => self.report_problem(state, &error),
             }
         }
@@ -291,7 +292,7 @@ impl ChangeLogTask<'_> {
             Ok(turn) => turn,
             Err(_) => {
                 let turn = self.writes.lock().await;
-                // The backup that has just ended may have changes that etcd has compacted since.
+                // The backup that just finished may contain changes that etcd has since compacted.
                 let mut reads = self.state.repository_reads();
                 self.state.look_again();
                 let _ = tokio::time::timeout(MAX_SILENT_DELAY, reads.changed()).await;
@@ -321,7 +322,7 @@ impl ChangeLogTask<'_> {
         Arc::new(UntilStopped(self.stop.clone(), Silent))
     }
 
-    /// The requests of commands that are waiting for the newest changes.
+    /// Returns the pending flush requests from commands.
     async fn wishes(&self, state: &State) -> Wishes {
         let path = self.backup_path.to_path_buf();
         let list = move || Some(ChangeLog::of(&Repository::open(&path).ok()?).wishes());
@@ -356,7 +357,7 @@ async fn close(state: &mut State) {
 async fn answer(wishes: Wishes, problem: Option<String>, disk: &Disk) {
     if !wishes.is_empty() {
         let answer = move || wishes.answer(problem.as_deref());
-        // If the disk hangs, the command times out and says so.
+        // If the disk hangs, the command times out and reports that.
         let _ = disk.run("writing the change log", answer).await;
     }
 }

@@ -17,12 +17,12 @@ use text::causes::with_causes;
 use text::escape::size;
 use tokio::sync::Mutex;
 
-/// How long one member has in each round of all members.
+/// The length in seconds of each member's time slot.
 const PART_S: u32 = 60;
-/// A server allows a pause of some seconds.
+/// The server only starts a defragmentation that it expects to take a few seconds.
 const ENDS_WITHIN: Duration = Duration::from_secs(60);
 
-/// In a debug build, a test can set it.
+/// Returns the slot length, which tests can override in debug builds.
 fn part_s() -> u32 {
     #[cfg(debug_assertions)]
     if let Ok(seconds) = std::env::var("LIFEBOAT_TEST_DEFRAGMENT_PART_S") {
@@ -35,31 +35,31 @@ pub(crate) struct Defragmenter<'s> {
     pub(crate) node: &'s NodeOptions,
     pub(crate) backup_path: &'s Path,
     pub(crate) state: &'s Arc<ServerState>,
-    /// Held while the repository is changed.
+    /// Held while the repository is modified.
     pub(crate) writes: &'s Arc<Mutex<()>>,
-    /// By the flag. The annotation of the cluster comes first.
+    /// The window set by the flag. The annotation on the `Backup` takes precedence.
     pub(crate) window: Option<Window>,
     pub(crate) zone: &'s TimeZone,
 }
 
 impl Defragmenter<'_> {
-    /// Never ends.
+    /// Never returns.
     pub(crate) async fn run(&self) {
         let part_s = part_s();
-        // Several looks fall into the first half of each part.
+        // Poll several times during the first half of each slot.
         let look_every = Duration::from_secs(part_s.into()) / 5;
         loop {
             tokio::time::sleep(look_every).await;
             if !self.is_time() {
                 continue;
             }
-            // Not beside a backup, and no backup of this server begins meanwhile.
+            // Defragmentation and this server's backups must not overlap.
             let Ok(turn) = self.writes.clone().try_lock_owned() else {
                 continue;
             };
             let (node, backup_path) = (self.node.clone(), self.backup_path.to_path_buf());
             let state = self.state.clone();
-            // etcd goes on with it, also if the plan of this server changes.
+            // Use a separate task, because etcd keeps defragmenting even if the plan changes.
             let work = tokio::spawn(async move {
                 take_turn(node, backup_path, &state, part_s).await;
                 drop(turn);
@@ -77,7 +77,7 @@ impl Defragmenter<'_> {
         let now = Timestamp::now();
         let is_calm = || {
             let view = self.state.view(now);
-            // Whatever happens to a database, there is a backup. And a restore on this node comes first.
+            // Require a fresh backup in case the database is corrupted, and yield to a restore.
             matches!(view.freshness, Some(Freshness::Fresh { .. })) && view.kept.waits.is_none()
         };
         window.contains(now.to_zoned(self.zone.clone()).time())
@@ -96,7 +96,7 @@ async fn take_turn(node: NodeOptions, backup_path: PathBuf, state: &ServerState,
             quota_bytes: None,
         })
     };
-    // That these files cannot be read is the business of the backups.
+    // Backup runs report errors in reading these files.
     let disk = Disk::default();
     let Ok(Ok(place)) = disk.run("reading the node's files", reading).await else {
         return;

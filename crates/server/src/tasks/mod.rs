@@ -1,4 +1,4 @@
-//! Background tasks that run next to the main loop. Their failures never fail a backup.
+//! Runs background tasks alongside the main loop. Their failures never fail a backup.
 
 mod catch_up_limit;
 pub(crate) mod change_log;

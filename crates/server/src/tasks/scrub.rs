@@ -11,27 +11,26 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Mutex;
 
-/// How often the server looks whether a backup is due.
 const POLL_INTERVAL: Duration = Duration::from_secs(15);
-/// After an error the disk has a rest.
+/// Lets the disk rest after an error.
 const AFTER_ERROR: Duration = Duration::from_secs(3600);
-/// Another process can use the repository, such as a command of a person.
+/// The retry delay while another process, such as a user's command, has locked the repository.
 const AGAIN_AFTER: Duration = Duration::from_secs(5);
 
 pub(crate) struct Scrub<'s> {
     pub(crate) backup_path: &'s Path,
     pub(crate) stop: &'s Stop,
-    /// Whether this server works on the repository. Another one can do that, or this one has not asked yet.
+    /// Returns whether this server is known to be responsible for the repository.
     pub(crate) is_ours: &'s (dyn Fn() -> bool + Sync),
-    /// Called after a backup was read.
+    /// Called after each backup is scrubbed.
     pub(crate) on_read: &'s (dyn Fn() + Sync),
-    /// Held while the repository is changed.
+    /// Held while the repository is modified.
     pub(crate) writes: &'s Mutex<()>,
     pub(crate) max_bytes_per_s: Option<u64>,
 }
 
 impl Scrub<'_> {
-    /// Never ends.
+    /// Never returns.
     pub(crate) async fn run(&self) {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -48,14 +47,14 @@ impl Scrub<'_> {
         }
     }
 
-    /// Reads in each repository of this node: an error in one of them does not stop the others.
+    /// Scrubs each of the node's repositories. An error in one does not stop the others.
     async fn read_what_is_due(&self) -> Result<(), ScrubError> {
-        // Not the one of the runs: a bad sector takes long, and they must go on.
+        // Use a separate watchdog, so that a slow read of a bad sector does not block backup runs.
         let disk = Disk::default();
         let path = self.backup_path.to_path_buf();
         let opening = move || match path.is_dir() {
             true => Repository::open_own(&path)?.with_other_etcds(),
-            // The first run creates it.
+            // The first backup run creates the directory.
             false => Ok(Vec::new()),
         };
         let mut result = Ok(());
@@ -67,7 +66,7 @@ impl Scrub<'_> {
                 max_bytes_per_s: self.max_bytes_per_s,
             };
             match self.read_due_of(&scrubber).await {
-                // This must not hide an error of the next one.
+                // A deleted backup must not mask an error in the next repository.
                 Err(ScrubError::Removed) => {}
                 done => result = result.and(done),
             }
@@ -93,7 +92,7 @@ impl Scrub<'_> {
     }
 
     async fn read(&self, scrubber: &Scrubber, name: &str) -> Result<ScrubResult, ScrubError> {
-        // As `list` names it.
+        // Log the backup under the name that `list` shows.
         let path = scrubber.repository.root().join(name);
         let shown = path.strip_prefix(self.backup_path).unwrap_or(&path);
         let shown = shown.display().to_string();
@@ -110,7 +109,7 @@ impl Scrub<'_> {
             damage => damage?,
         };
         let found = loop {
-            // No run of this server begins meanwhile.
+            // Keep this server from starting a backup run in the meantime.
             let turn = self.writes.lock().await;
             let now = Timestamp::now();
             match scrubber.settle(name, damage.clone(), now).await {

@@ -10,20 +10,20 @@ use text::causes::with_causes;
 use tokio::sync::oneshot;
 use upgrade_check::Answer;
 
-/// How often the server asks whether it is time.
 const POLL_INTERVAL: Duration = Duration::from_secs(15);
 const CHECK_INTERVAL: Duration = Duration::from_secs(24 * 3600);
-/// After an error, what was known stays until then.
+/// The retry delay after an error. The previous result is reported in the meantime.
 const AFTER_ERROR: Duration = Duration::from_secs(3600);
-/// What a person mends must not be called broken for a day. So then it looks again after each backup, if that takes at most this part of the time.
+/// While there are findings, the check repeats after each backup so that a fix is noticed quickly,
+/// but it may take at most a twentieth of the time.
 const PART_OF_TIME: u32 = 20;
-/// Each look that finds the same doubles the pause until the next one.
+/// Each check with unchanged findings doubles the delay until the next one.
 const MAX_DOUBLINGS: u32 = 16;
 
 /// Runs the upgrade check on the newest backup in a backup directory.
 pub type UpgradeCheck = fn(&Path) -> Result<Answer, Box<dyn Error + Send + Sync>>;
 
-/// Never ends.
+/// Never returns.
 pub(crate) async fn watch(state: Arc<ServerState>, check: UpgradeCheck) {
     let mut looked: Option<LastCheck> = None;
     loop {
@@ -63,9 +63,9 @@ struct LastCheck {
     backup: String,
     at: Instant,
     took: Duration,
-    /// Whether something was found. `None` after an error.
+    /// Whether the check found problems. `None` if it failed.
     is_bad: Option<bool>,
-    /// How many have found the same since then.
+    /// The number of checks since the findings last changed.
     looks: u32,
 }
 
@@ -75,7 +75,7 @@ impl LastCheck {
         match self.is_bad {
             None => since >= AFTER_ERROR,
             Some(true) if newest != Some(&self.backup) => {
-                // What nobody mends in the first hours is probably known.
+                // Back off, because a problem that is not fixed within hours is probably known.
                 let pause = self.took * PART_OF_TIME * 2u32.pow(self.looks.min(MAX_DOUBLINGS));
                 since >= pause.min(CHECK_INTERVAL)
             }
@@ -84,12 +84,12 @@ impl LastCheck {
     }
 }
 
-/// Reads the whole backup, on a thread that lets everything else go first.
+/// Runs the check on a low-priority thread, because it reads the entire backup.
 async fn run_check(check: UpgradeCheck, path: PathBuf) -> Option<UpgradeReadiness> {
     const LOWEST_PRIORITY: i32 = 19;
     let (done, found) = oneshot::channel();
     let looking = move || {
-        // On Linux, this is the priority of the calling thread alone.
+        // On Linux, this affects only the calling thread.
         let _ = rustix::process::setpriority_process(None, LOWEST_PRIORITY);
         let _ = done.send(check(&path));
     };
@@ -97,7 +97,7 @@ async fn run_check(check: UpgradeCheck, path: PathBuf) -> Option<UpgradeReadines
     match found.await {
         Ok(Ok(answer)) => Some(UpgradeReadiness::new(&answer)),
         Ok(Err(error)) => {
-            // Not every etcd has nodes of Kubernetes.
+            // Not every etcd cluster stores Kubernetes nodes.
             tracing::debug!("cannot run the upgrade check: {}", with_causes(&*error));
             None
         }

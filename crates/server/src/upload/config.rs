@@ -10,13 +10,13 @@ use policy::schedule::uploads::Times;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// What a server does about copies at the moment.
+/// Whether and how the server currently uploads backups.
 #[derive(Debug, Clone, Default)]
 pub enum UploadConfig {
     #[default]
     Disabled,
     Enabled(Arc<UploadPlan>),
-    /// The `OffsiteTarget` cannot be used, and why.
+    /// The `OffsiteTarget` is invalid.
     Invalid {
         place: String,
         problem: String,
@@ -32,10 +32,10 @@ pub struct UploadPlan {
     pub keep: Keep,
 }
 
-/// Where the public keys are, for which copies are encrypted.
+/// The source of the public keys that off-site backups are encrypted to.
 #[derive(Debug)]
 pub enum PublicKeys {
-    /// In a file, which is read again for each copy.
+    /// A file that is reread for each upload.
     File(PathBuf),
     Given(Vec<String>),
 }
@@ -45,7 +45,7 @@ impl PublicKeys {
         match self {
             PublicKeys::File(path) => Recipients::read(path),
             PublicKeys::Given(keys) => {
-                // A whole file can be in one entry, and YAML makes a space of the end of a line.
+                // One entry may hold an entire file, and YAML can fold its line breaks into spaces.
                 let lines = keys.iter().flat_map(|entry| entry.lines());
                 let lines = lines.filter(|line| !line.trim_start().starts_with('#'));
                 let keys = lines.flat_map(str::split_whitespace).map(String::from);
@@ -55,7 +55,6 @@ impl PublicKeys {
     }
 }
 
-/// Why an upload schedule cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum UploadScheduleError {
     #[error(transparent)]
@@ -64,7 +63,7 @@ pub enum UploadScheduleError {
     NeverDue(String),
 }
 
-/// Parses an upload schedule, which must have a due time.
+/// Parses an upload schedule, rejecting one that never runs.
 pub fn parse_upload_schedule(schedule: &str, zone: TimeZone) -> Result<Times, UploadScheduleError> {
     let parsed = Schedule::parse(schedule)?;
     if parsed.next_after(Timestamp::now(), &zone).is_none() {

@@ -1,5 +1,6 @@
-//! An upload pauses while a backup runs, because both read the same disk. The total pause is limited:
-//! backups of a large database can follow each other without a break, and the upload would never finish.
+//! Pauses an upload while a backup runs, because both read the same disk.
+//!
+//! The total pause is limited, or back-to-back backups of a large database would starve the upload.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
@@ -10,7 +11,7 @@ const STEP: Duration = Duration::from_millis(50);
 /// Five minutes, the default interval between backups.
 const MAX_STEPS: u32 = 5 * 60 * 20;
 
-/// The pauses of one upload.
+/// The pause budget of one upload.
 pub(super) struct UploadPause {
     /// Locked while a backup runs.
     writes: Arc<Mutex<()>>,
@@ -23,7 +24,7 @@ impl UploadPause {
         UploadPause { writes, steps_left }
     }
 
-    /// Blocks until no backup runs, the upload has used up its pauses, or `must_end` returns true.
+    /// Blocks until no backup is running, the budget is exhausted or `must_end` returns true.
     pub(super) fn wait_unless(&self, must_end: impl Fn() -> bool) {
         let take_step = || {
             self.steps_left

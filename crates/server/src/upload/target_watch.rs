@@ -1,4 +1,4 @@
-//! Watches the `OffsiteTarget`. The server reads it directly, so that no other component can redirect backups.
+//! Watches the `OffsiteTarget` directly, so that no other component can redirect backups.
 
 use crate::upload::config::{PublicKeys, UploadConfig, UploadPlan, parse_upload_schedule};
 use cluster_api::offsite_target::{CopyLock, DEFAULT_COPY_SCHEDULE, OffsiteTargetSpec};
@@ -13,17 +13,17 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// What this node takes from the target.
+/// Derives this node's upload configuration from the `OffsiteTarget`.
 #[derive(Clone)]
 pub(crate) struct TargetWatcher {
     pub(crate) node: String,
-    /// Where the Secret with the credentials is mounted.
+    /// The mount path of the credentials Secret.
     pub(crate) credentials: Option<PathBuf>,
     pub(crate) wanted: watch::Sender<UploadConfig>,
 }
 
 impl TargetWatcher {
-    /// Never ends.
+    /// Never returns.
     pub(crate) async fn follow(self, client: Client) {
         let mut changes = watch_target(client).boxed();
         let mut last = None;
@@ -38,8 +38,8 @@ impl TargetWatcher {
         }
     }
 
-    /// Works by this specification from now on. A new one ends a copy that is being made, so an annotation, or the same after a new watch, is
-    /// none.
+    /// Publishes the configuration for `spec` if it has changed. Publishing cancels an upload in
+    /// progress, so an annotation change or a restarted watch must not trigger it.
     fn take(&self, spec: Option<OffsiteTargetSpec>, last: &mut Option<Option<OffsiteTargetSpec>>) {
         if last.as_ref() == Some(&spec) {
             return;

@@ -1,5 +1,6 @@
-//! Copies the newest proven backup off the node, on a schedule of its own. A store that does not answer cannot delay or fail a backup: only this
-//! waits for it, on a thread of its own.
+//! Uploads the newest verified backup on its own schedule.
+//!
+//! Uploads run on a separate thread, so an unresponsive store cannot delay or fail a backup.
 
 use crate::state::ServerState;
 use crate::state::uploads::{CheckedCopies, CopiedBackup, OffsiteState};
@@ -25,12 +26,14 @@ use std::time::{Duration, Instant};
 use tokio::sync::{Mutex, watch};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
-/// A backup whose name is this much later than its start was named after one that a wrong clock had named.
+/// A backup whose name is this far ahead of its start time was named to sort after one taken while
+/// the clock was wrong.
 const NAMES_DIFFER: SignedDuration = SignedDuration::from_hours(1);
 const FIRST_LOOK: Duration = Duration::from_secs(1);
-/// How often the node looks whether the store still has everything, also if there is nothing new to copy.
+/// How often the node checks that the store still has its backups, even with nothing to upload.
 const CHECK_EACH: SignedDuration = SignedDuration::from_hours(24);
-/// A copy of a former life can work so long at a time, also if others are due more often. Otherwise it would never end.
+/// The minimum time slice for uploading backups of previous clusters. Without it, a frequent
+/// schedule would keep them from ever finishing.
 const SHORTEST_TURN: Duration = Duration::from_secs(10 * 60);
 
 #[derive(Clone)]
@@ -39,16 +42,16 @@ pub(crate) struct Uploader {
     pub(crate) backup_path: PathBuf,
     pub(crate) stop: Stop,
     pub(crate) state: Arc<ServerState>,
-    /// Held by a run, for which a copy waits: both read the same disk.
+    /// Held during a backup run. Uploads pause in the meantime, because both read the same disk.
     pub(crate) writes: Arc<Mutex<()>>,
 }
 
-/// Pauses an upload while a backup runs, and ends it after a signal or when the settings change.
+/// Pauses an upload while a backup runs, and cancels it on a stop signal or configuration change.
 struct UploadMonitor {
     stop: Stop,
     pause: UploadPause,
     wanted: watch::Receiver<UploadConfig>,
-    /// When something else is more important.
+    /// When the upload must yield to the next scheduled one.
     until: Option<Instant>,
 }
 
@@ -72,12 +75,11 @@ impl Monitor for UploadMonitor {
     }
 }
 
-/// What is due.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Due {
-    /// To copy the newest backup.
+    /// Upload the newest backup.
     Copy,
-    /// To look whether the store still has the copies. A copy of the newest backup may be due only in a week.
+    /// Check that the store still has the off-site backups. The next upload may be a week away.
     Look,
 }
 
@@ -92,7 +94,7 @@ impl Due {
 }
 
 impl Uploader {
-    /// Works until a signal.
+    /// Runs until the server is stopped.
     pub(crate) async fn run(mut self) {
         while !self.stop.wanted() {
             let wanted = self.wanted.borrow_and_update().clone();
@@ -108,20 +110,20 @@ impl Uploader {
             tokio::select! {
                 () = self.stop.wait() => {}
                 changed = self.wanted.changed() => if changed.is_err() {
-                    // Flags decide, and never change.
+                    // The configuration comes from flags and cannot change.
                     return;
                 }
             }
         }
     }
 
-    /// Copies until a signal, or until something else is wanted.
+    /// Uploads according to `plan` until the server is stopped or the configuration changes.
     async fn copy_by(&self, plan: &Arc<UploadPlan>) {
         let state = OffsiteState::new(plan.place.to_string(), Some(plan.times.clone()));
         self.state.update_offsite(|now| *now = Some(state));
         let (known, path) = (plan.clone(), self.backup_path.clone());
         let mut wanted = self.wanted.clone();
-        // The disk with the state can hang.
+        // The disk that holds the upload state can hang.
         let before = tokio::select! {
             before = tokio::task::spawn_blocking(move || last(&known, &path)) => before,
             () = self.stop.wait() => return,
@@ -150,7 +152,7 @@ impl Uploader {
             let copying = move || {
                 let copied = copy_newest(due, &plan_now, &path, &monitor);
                 let problem = match &copied {
-                    // It was stopped, and has not failed.
+                    // A canceled upload is not a failure.
                     Err(_) if monitor.must_end() => None,
                     copied => {
                         let copied = copied.as_ref().map_err(String::as_str);
@@ -160,7 +162,7 @@ impl Uploader {
                 if let Some(problem) = problem {
                     tracing::warn!("{problem}");
                 }
-                // An older backup can have been copied in place of a damaged one.
+                // An older backup may have been uploaded in place of a corrupt one.
                 copied.map_err(|problem| {
                     let last = last(&plan_now, &path).map(|(last, _)| Box::new(last));
                     Failure { problem, last }
@@ -198,7 +200,8 @@ impl Uploader {
         }
     }
 
-    /// Copies the last backups of former lives of the cluster, until the next copy of the running one is due. Then it goes on after that.
+    /// Uploads the last backup of each previous cluster. Yields when the next regular upload is due
+    /// and resumes after it.
     async fn copy_former(&self, plan: &Arc<UploadPlan>) {
         let now = Timestamp::now();
         let due = plan.times.schedule.next_after(now, &plan.times.zone);
@@ -268,7 +271,7 @@ impl Uploader {
         let copied_at = copied.as_ref().map(|copied| copied.copied_at);
         let copied = copied.and_then(|copied| time_of_name(&copied.name));
         let newest = newest.filter(|_| self.state.reports())?;
-        // After a clock was ahead, the names of backups stay ahead until then.
+        // If the clock was ever ahead, backup names stay ahead until real time catches up.
         let (newest, copied) = match started_at {
             Some(started_at) if newest.duration_since(started_at) > NAMES_DIFFER => {
                 (started_at, copied_at)
@@ -292,7 +295,7 @@ impl Uploader {
         let Some(key) = Key::parse_short(&copied.copy.manifest) else {
             return;
         };
-        // The node only looked at its copies, and nothing was missing.
+        // If the backup already existed, this was only a check and nothing was missing.
         let is_new = !copied.existed;
         let sent_bytes = is_new.then_some(copied.sent_bytes);
         let last = copied_backup(copied.copy, &key, sent_bytes);
@@ -331,7 +334,7 @@ impl Uploader {
         });
     }
 
-    /// Reports a failure, and returns when to try again.
+    /// Reports a failure and returns the retry delay.
     fn failed(&self, failure: Failure, failures: u32, plan: &UploadPlan) -> Duration {
         let Failure { problem, last } = failure;
         let period = plan
@@ -355,7 +358,7 @@ impl Uploader {
     }
 }
 
-/// Why the newest backup has no copy, and the last one that has.
+/// A failed upload, along with the last backup that was uploaded successfully.
 struct Failure {
     problem: String,
     last: Option<Box<CopiedBackup>>,
@@ -373,7 +376,7 @@ fn node<'n>(
     }
 }
 
-/// The last copy, as the state on the disk knows it, and what that knows of all.
+/// Reads the last uploaded backup and the health of all off-site backups from the state on disk.
 fn last(plan: &UploadPlan, backup_path: &Path) -> Option<(CopiedBackup, Health)> {
     let (last, key, health) = node(plan, backup_path, None).last(&plan.place)?;
     Some((copied_backup(last, &key, None), health))
@@ -389,7 +392,7 @@ fn checked(health: &Health) -> CheckedCopies {
     }
 }
 
-/// Reads the keys and credentials again each time, because a person may have changed them.
+/// Performs the due upload or check. Rereads the keys and credentials, which may have changed.
 fn copy_newest(
     due: Due,
     plan: &UploadPlan,

@@ -1,6 +1,7 @@
 //! Caches authorization results, so that not every scrape queries the API server.
 //!
-//! A token is known by its hash only. The times are those of controller-runtime (`pkg/metrics/filters/filters.go`).
+//! Only the hash of each token is stored. The TTLs match those of controller-runtime
+//! (`pkg/metrics/filters/filters.go`).
 
 use cluster_client::metrics_access::Access;
 use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
@@ -8,7 +9,7 @@ use std::time::{Duration, Instant};
 
 const ALLOWED_FOR: Duration = Duration::from_secs(60);
 const REFUSED_FOR: Duration = Duration::from_secs(30);
-/// Anyone can send tokens.
+/// Bounds the cache, because any client can send arbitrary tokens.
 const MAX_ANSWERS: usize = 64;
 
 #[derive(Debug, Default)]
@@ -40,7 +41,7 @@ impl AuthCache {
         self.0
             .retain(|answer| now < answer.until && answer.token != token);
         if self.0.len() >= MAX_ANSWERS {
-            // Wrong tokens must not displace the right one.
+            // Evict denials first, so that invalid tokens cannot displace a valid one.
             let next = self.0.iter().enumerate();
             let next = next.min_by_key(|(_, old)| (old.access == Access::Allowed, old.until));
             if let Some((place, _)) = next {

@@ -1,6 +1,7 @@
-//! The certificate of the metrics: that of the administrator, or one that this process makes for itself.
+//! Provides the TLS certificate of the metrics endpoint, either user-supplied or self-signed.
 //!
-//! A certificate of our own only encrypts. That is what kube-rbac-proxy and controller-runtime do by default, too.
+//! A self-signed certificate provides encryption but no authentication. It is also the default in
+//! kube-rbac-proxy and controller-runtime.
 
 use disk::Disk;
 use disk::regular_file::read_small;
@@ -12,20 +13,20 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-/// As kube-rbac-proxy does it (`--tls-reload-interval`). A new certificate is made long before the old one ends.
+/// Matches kube-rbac-proxy (`--tls-reload-interval`). Certificates are renewed long before they
+/// expire.
 const POLL_INTERVAL: Duration = Duration::from_secs(60);
 const MAX_BYTES: u64 = 1 << 20;
-/// The name in a certificate of our own.
 const OWN_NAME: &str = "etcd-lifeboat";
 
-/// The files of the administrator's certificate, in PEM.
+/// Paths to a PEM-encoded certificate and its private key.
 #[derive(Debug, Clone)]
 pub struct CertificateFiles {
     pub certificate: PathBuf,
     pub key: PathBuf,
 }
 
-/// The settings for each new connection.
+/// The TLS configuration for new connections.
 pub(super) struct Certificate(Mutex<Arc<ServerConfig>>);
 
 impl Certificate {
@@ -43,7 +44,8 @@ impl Certificate {
         config.clone()
     }
 
-    /// Takes the certificate in the files, and each later one. Until there is a valid one, the one before stays.
+    /// Loads the certificate from `files` and reloads it whenever it changes. Keeps the current
+    /// certificate while the files are missing or invalid.
     pub(super) async fn follow(&self, files: CertificateFiles) {
         let disk = Disk::default();
         let (mut taken, mut reported) = (None, String::new());
@@ -67,7 +69,7 @@ impl Certificate {
         }
     }
 
-    /// Uses what was read, if it is new.
+    /// Installs the certificate in `read` if it differs from `taken`, the one last installed.
     fn take(
         &self,
         read: Result<Option<Pem>, String>,
@@ -86,14 +88,13 @@ impl Certificate {
     }
 }
 
-/// The content of the files.
 #[derive(PartialEq, Eq)]
 struct Pem {
     certificate: Vec<u8>,
     key: Vec<u8>,
 }
 
-/// `None` as long as there is no certificate. The Secret with it may come later, or never.
+/// Returns `None` if the certificate does not exist. Its Secret is optional and may appear later.
 fn read(files: &CertificateFiles) -> Result<Option<Pem>, String> {
     let read = |path: &Path| {
         read_small(path, MAX_BYTES).map_err(|error| format!("{}: {error}", path.display()))
@@ -126,7 +127,7 @@ fn config(
         .with_safe_default_protocol_versions()
         .map_err(|error| error.to_string())?
         .with_no_client_auth()
-        // Also checks that the key belongs to the certificate.
+        // Also checks that the key matches the certificate.
         .with_single_cert(chain, key)
         .map_err(|error| error.to_string())?;
     Ok(Arc::new(config))
@@ -152,7 +153,7 @@ mod tests {
         }
     }
 
-    /// Whether a client that trusts only this certificate can connect.
+    /// Returns whether a client that trusts only `pem` can connect.
     fn is_served(by: &Certificate, pem: &Pem) -> bool {
         let mut roots = RootCertStore::empty();
         let trusted = CertificateDer::from_pem_slice(&pem.certificate).unwrap();
@@ -196,7 +197,7 @@ mod tests {
             assert!(is_served(&certificate, new));
         }
         assert!(!is_served(&certificate, &first));
-        // Half of it is written, or it is something else.
+        // A partially updated pair, and a file that is not a certificate.
         for (certificate_of, key_of) in
             [(&first.certificate, &second.key), (&first.key, &first.key)]
         {

@@ -1,7 +1,8 @@
-//! `/metrics` with TLS, for clients that the API server allows to read it. Nothing else is served here.
+//! Serves only `/metrics` over TLS, to clients that the API server authorizes.
 //!
-//! Anyone who reaches the port can try to use up this process, and the API server through it. So connections are few and short, at most ten
-//! begin in a second, and each answers one request.
+//! Anyone who can reach the port could try to overload this process, and the API server through it.
+//! Connections are therefore limited in number, duration and rate (ten per second), and each serves
+//! a single request.
 
 mod auth_cache;
 mod certificate;
@@ -30,24 +31,24 @@ use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
 
 const CONNECTIONS: usize = 16;
-/// From the first byte to the last. Prometheus waits as long for an answer.
+/// Applies to the entire connection. Matches Prometheus's default scrape timeout.
 const CONNECTION_LASTS: Duration = Duration::from_secs(10);
-/// A new connection costs a signature, and a new token two requests to the API server.
+/// Each connection costs a signature, and each new token costs two API server requests.
 const BETWEEN_CONNECTIONS: Duration = Duration::from_millis(100);
-/// Less than Prometheus waits, so that it shows the reason.
+/// Shorter than the scrape timeout, so that Prometheus shows the cause of a failure.
 const REVIEW_WITHIN: Duration = Duration::from_secs(5);
-/// Enough for the headers with any token. hyper's own limit is 400 KiB a connection.
+/// Large enough for the headers with any token. hyper's default is 400 KiB per connection.
 const BUFFER_BYTES: usize = 32 << 10;
 
-/// Where metrics are served with TLS, and with which certificate.
+/// The address and certificate of the HTTPS metrics endpoint.
 #[derive(Clone)]
 pub struct SecureListener {
     pub address: SocketAddr,
-    /// `None` for a certificate of our own.
+    /// `None` selects a self-signed certificate.
     pub files: Option<CertificateFiles>,
 }
 
-/// Serves until the process ends.
+/// Serves requests until the process exits.
 pub(crate) async fn serve(secure: SecureListener, client: Client, answers: Arc<impl Endpoints>) {
     let certificate = match Certificate::of_our_own() {
         Ok(certificate) => Arc::new(certificate),
@@ -81,7 +82,7 @@ pub(crate) async fn serve(secure: SecureListener, client: Client, answers: Arc<i
             let answers = answers.clone();
             tokio::spawn(async move {
                 let serving = serve_one(stream, &certificate, &door, &*answers);
-                // An error concerns only this client.
+                // An error affects only this client.
                 let _ = tokio::time::timeout(CONNECTION_LASTS, serving).await;
                 drop(place);
             });
@@ -154,11 +155,12 @@ fn bearer_token(request: &Request<Incoming>) -> Option<&str> {
     (scheme.eq_ignore_ascii_case("bearer") && !token.is_empty()).then_some(token)
 }
 
-/// Decides who gets in.
+/// Authorizes bearer tokens with the API server and caches the results.
 struct Door {
     client: Client,
     known: Mutex<AuthCache>,
-    /// Whether the last review failed. Only the first failure is logged: a client can cause any number.
+    /// Whether the last review failed. Only the first of consecutive failures is logged, because a
+    /// client can trigger any number of them.
     is_failing: AtomicBool,
 }
 
