@@ -46,7 +46,7 @@ pub enum Outcome {
 
 /// The thread that copies backups panicked or was canceled.
 #[derive(Debug, thiserror::Error)]
-#[error("the copy was interrupted")]
+#[error("the task that copies backups to the volume terminated unexpectedly")]
 pub struct Interrupted(#[source] tokio::task::JoinError);
 
 /// Counts progress callbacks, to tell a slow copy from a stalled one.

@@ -121,7 +121,7 @@ impl ServerStatus {
         // Omitted if backups are disabled or the node has nothing to back up.
         out.gauge(
             "stale_at_timestamp_seconds",
-            "Time when the newest verified backup will be considered stale, or 0 if no \
+            "Time when the most recent verified backup will be considered stale, or 0 if no \
              verified backup exists",
             self.freshness
                 .filter(|_| !self.has_nothing_to_back_up())
@@ -132,13 +132,13 @@ impl ServerStatus {
     fn encode_newest(&self, out: &mut Metrics<'_>) -> fmt::Result {
         out.time(
             "last_success_timestamp_seconds",
-            "Completion time of the newest backup taken by this server",
+            "Completion time of the most recent backup taken by this server",
             self.kept.last_success,
         )?;
         let newest = self.kept.newest.as_ref();
         out.gauge(
             "last_verified_timestamp_seconds",
-            "Completion time of the newest verified backup, or 0 if there is none",
+            "Completion time of the most recent verified backup, or 0 if there is none",
             Some(newest.map_or(0.0, |record| seconds(record.finished_at))),
         )?;
         let Some(newest) = newest else {
@@ -146,7 +146,7 @@ impl ServerStatus {
         };
         out.family(
             "last_run_step_seconds",
-            "Duration of each step of the newest verified backup",
+            "Duration of each step of the most recent verified backup",
             newest.took_ms.iter().map(|(step, ms)| {
                 (
                     [("step", step.as_str())],
@@ -156,27 +156,27 @@ impl ServerStatus {
         )?;
         out.gauge(
             "snapshot_size_bytes",
-            "Size of the newest verified snapshot",
+            "Size of the most recent verified snapshot",
             number(newest.snapshot.size_bytes),
         )?;
         out.gauge(
             "snapshot_written_bytes",
-            "Bytes written to disk for the newest verified backup",
+            "Bytes written to disk for the most recent verified backup",
             number(newest.written_on_disk_bytes()),
         )?;
         out.gauge(
             "snapshot_revision",
-            "Revision of the newest verified snapshot",
+            "Revision of the most recent verified snapshot",
             Some(newest.snapshot.revision as f64),
         )?;
         out.gauge(
             "snapshot_keys",
-            "Number of keys in the newest verified snapshot",
+            "Number of keys in the most recent verified snapshot",
             number(newest.snapshot.total_keys),
         )?;
         out.gauge(
             "snapshot_linearized",
-            "Whether the cluster had quorum when the newest verified snapshot was taken",
+            "Whether the cluster had quorum when the most recent verified snapshot was taken",
             flag(newest.linearized),
         )?;
         let source = [
@@ -185,7 +185,7 @@ impl ServerStatus {
         ];
         out.family(
             "source_info",
-            "Source of the newest verified snapshot and the reason it was chosen",
+            "Source of the most recent verified snapshot and the reason it was chosen",
             [(source, ConstGauge::new(1u64))],
         )?;
         let member = &newest.member;
@@ -196,7 +196,7 @@ impl ServerStatus {
         ];
         out.family(
             "member_info",
-            "The etcd member from which the newest verified snapshot was taken",
+            "The etcd member from which the most recent verified snapshot was taken",
             [(member, ConstGauge::new(1u64))],
         )
     }
@@ -209,7 +209,7 @@ impl ServerStatus {
         };
         out.family(
             "other_etcd_stale_at_timestamp_seconds",
-            "Time when the newest verified backup will be considered stale, for each \
+            "Time when the most recent verified backup will be considered stale, for each \
              additional etcd instance on this node (0 if no verified backup exists)",
             etcds().filter_map(|(label, etcd)| {
                 let at = etcd.freshness.and_then(stale_at)?;
@@ -289,7 +289,7 @@ impl ServerStatus {
         )?;
         out.gauge(
             "archive_complete",
-            "Whether the newest verified backup includes all control-plane files (and the \
+            "Whether the most recent verified backup includes all control-plane files (and the \
              correct server token on k3s and RKE2)",
             self.kept.newest.as_ref().and_then(|newest| {
                 flag(newest.archive_missing.is_empty() && !self.has_wrong_token())
@@ -297,8 +297,8 @@ impl ServerStatus {
         )?;
         out.gauge(
             "cluster_changed",
-            "Whether etcd was reset or restored in the last 7 days (1 only while backups from \
-             before the reset or restore still exist)",
+            "Whether etcd was reset or restored in the last 7 days and backups taken before \
+             the reset or restore still exist",
             flag(self.kept.cluster_changed(Timestamp::now()).is_some()),
         )?;
         out.gauge(

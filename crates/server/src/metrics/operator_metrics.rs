@@ -109,14 +109,14 @@ impl Collector for ServerStatus {
         )?;
         out.family(
             "operator_node_fresh",
-            "Whether the control-plane node's newest verified backup is up to date",
+            "Whether the control-plane node's most recent verified backup is up to date",
             nodes()
                 .filter(|(_, node)| node.applicable)
                 .map(|(labels, node)| (labels, gauge(node.fresh))),
         )?;
         out.family(
             "operator_node_last_new_backup_timestamp_seconds",
-            "Time when the operator first observed the node's newest verified backup, by \
+            "Time when the operator first observed the node's most recent verified backup, by \
              the operator's clock",
             nodes().filter_map(|(labels, node)| {
                 Some((labels, ConstGauge::new(seconds(node.advanced_at?))))

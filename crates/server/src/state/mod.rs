@@ -451,8 +451,8 @@ impl ServerState {
             .filter(|_| before.imported_summary != imported)
         {
             tracing::warn!(
-                "found backups that were not taken by this node: {names}. They do not count as \
-                 this node's backups and will not be uploaded or copied to a volume"
+                "found backups that were not taken by this node: {names}. They are ignored by \
+                 backup freshness checks and will not be uploaded or copied to a volume"
             );
         }
         if let Some(why) = self.view(now).history_off().filter(|_| !was_off) {

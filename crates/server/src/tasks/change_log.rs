@@ -366,7 +366,7 @@ fn report(taken: &Taken) {
     if taken.is_new_life {
         tracing::warn!(
             "etcd was restored, reset or replaced by a different cluster. The change log will \
-             restart from the current revision. Earlier changes are still available"
+             restart from the current revision. Previously recorded changes are still available"
         );
     }
     if let Some((after, to)) = taken.gap {

@@ -102,7 +102,7 @@ async fn take_turn(node: NodeOptions, backup_path: PathBuf, state: &ServerState,
         return;
     };
     let failed = |problem: String| {
-        let problem = format!("cannot defragment this node's etcd member: {problem}");
+        let problem = format!("cannot defragment the etcd member on this node: {problem}");
         if state.defragment.last().problem.as_ref() != Some(&problem) {
             tracing::warn!("{problem}");
         }
@@ -130,7 +130,7 @@ async fn take_turn(node: NodeOptions, backup_path: PathBuf, state: &ServerState,
         Ok(OwnTurn::Shrunk(shrunk)) => {
             tracing::info!(
                 took_ms = shrunk.took.as_millis(),
-                "defragmented this node's etcd member: database size is now {} (was {})",
+                "defragmented the etcd member on this node: database size is now {} (was {})",
                 size(shrunk.after_bytes),
                 size(shrunk.before_bytes)
             );
