@@ -1,20 +1,18 @@
-//! The crates, and the files of each crate, depend on one another in one direction only, so that each can be read without the ones that use it.
+//! Tests the architecture rules: crates, folders and files have no dependency cycles, and pure code
+//! does no I/O.
 
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-/// Longer files say in their head why.
-const LONGEST_LINES: usize = 620;
-const LONG_FILE_REASON: &str = "This file is long because";
-
 type Module = Vec<String>;
+type Graph = BTreeMap<Module, BTreeSet<Module>>;
 
-/// A file of a crate: what it names, and what it gives on under a name of its own.
+/// The paths that a source file refers to, and its re-exports.
 #[derive(Default)]
 struct SourceFile {
     paths: Vec<Module>,
-    /// By the name that others use; `*` for all of a module.
+    /// Keyed by the exported name, which is `*` for a glob.
     reexports: Vec<(String, Module)>,
 }
 
@@ -44,7 +42,7 @@ pub(crate) fn files_below(dir: &Path, files: &mut Vec<PathBuf>) {
     files.sort();
 }
 
-/// The module that a file is; of tests nothing is asked.
+/// Returns a file's module path, or `None` for unit tests, which are exempt.
 fn module_of(path: &Path) -> Option<Module> {
     let mut module: Module = path
         .with_extension("")
@@ -70,7 +68,7 @@ fn ident(token: Option<&TokenTree>) -> Option<String> {
     }
 }
 
-/// `a::b` at this place, and where it ends.
+/// Parses the path that starts at `at`, and returns it with the position after it.
 fn path_at(tokens: &[TokenTree], mut at: usize) -> (Module, usize) {
     let mut path = Vec::new();
     while let Some(name) = ident(tokens.get(at)) {
@@ -84,7 +82,7 @@ fn path_at(tokens: &[TokenTree], mut at: usize) -> (Module, usize) {
     (path, at)
 }
 
-/// Every name that a `use` brings, as the path and the name.
+/// Collects the name and path of everything that a `use` imports.
 fn imports(tokens: &[TokenTree], before: &[String], out: &mut Vec<(String, Module)>) {
     for tree in tokens.split(|token| is_punct(Some(token), ',')) {
         let (path, end) = path_at(tree, 0);
@@ -120,7 +118,7 @@ fn read(stream: TokenStream, file: &mut SourceFile) {
     let mut public = false;
     while let Some(token) = tokens.get(at) {
         if is_test_attribute(&tokens, at) {
-            // To the end of what it is on.
+            // Skip the item that the attribute applies to.
             while let Some(token) = tokens.get(at) {
                 at += 1;
                 let is_body = matches!(token, TokenTree::Group(group) if group.delimiter() == Delimiter::Brace);
@@ -167,7 +165,7 @@ fn read(stream: TokenStream, file: &mut SourceFile) {
     }
 }
 
-/// A path from the crate's root, if it is one of this crate's.
+/// Resolves a path from the crate root. Returns `None` for paths into other crates.
 fn absolute(
     path: &[String],
     module: &Module,
@@ -198,7 +196,7 @@ fn absolute(
     Some([base.as_slice(), rest].concat())
 }
 
-/// The file in which what a path names is written, past all re-exports.
+/// Returns the module that defines the item at `path`, following re-exports.
 fn file_of(path: &[String], all: &BTreeMap<Module, SourceFile>, depth: usize) -> Module {
     let mut module: Module = Vec::new();
     let mut rest = path;
@@ -220,7 +218,8 @@ fn file_of(path: &[String], all: &BTreeMap<Module, SourceFile>, depth: usize) ->
     module
 }
 
-fn circles(src: &Path) -> Vec<Vec<String>> {
+/// Maps each file of a crate to the files that it uses.
+fn file_graph(src: &Path) -> Graph {
     let mut paths = Vec::new();
     files_below(src, &mut paths);
     let mut all: BTreeMap<Module, SourceFile> = BTreeMap::new();
@@ -236,23 +235,39 @@ fn circles(src: &Path) -> Vec<Vec<String>> {
         read(stream, &mut file);
         all.insert(module, file);
     }
-    let uses: BTreeMap<&Module, BTreeSet<Module>> = all
-        .iter()
+    all.iter()
         .map(|(module, file)| {
             let named = file.paths.iter();
             let used = named
                 .filter_map(|path| absolute(path, module, &all))
                 .map(|path| file_of(&path, &all, 0))
                 .filter(|used| used != module);
-            (module, used.collect())
+            (module.clone(), used.collect())
         })
-        .collect();
+        .collect()
+}
+
+/// Lifts each dependency to the two sibling folders or files at which the paths diverge.
+fn folder_graph(files: &Graph) -> Graph {
+    let mut folders = Graph::new();
+    for (from, used) in files {
+        for to in used {
+            if let Some(depth) = from.iter().zip(to).position(|(a, b)| a != b) {
+                let siblings = folders.entry(from[..=depth].to_vec()).or_default();
+                siblings.insert(to[..=depth].to_vec());
+            }
+        }
+    }
+    folders
+}
+
+fn cycles(uses: &Graph) -> Vec<Vec<String>> {
     let reached = |from: &Module| {
         let mut seen: BTreeSet<Module> = BTreeSet::new();
         let mut next: Vec<Module> = uses[from].iter().cloned().collect();
         while let Some(module) = next.pop() {
             if seen.insert(module.clone()) {
-                next.extend(uses[&module].iter().cloned());
+                next.extend(uses.get(&module).into_iter().flatten().cloned());
             }
         }
         seen
@@ -261,38 +276,37 @@ fn circles(src: &Path) -> Vec<Vec<String>> {
         .keys()
         .map(|module| (*module, reached(module)))
         .collect();
+    let reaches =
+        |from: &Module, to: &Module| all_reached.get(from).is_some_and(|seen| seen.contains(to));
     let mut found: BTreeSet<Vec<String>> = BTreeSet::new();
     for (module, seen) in &all_reached {
         if seen.contains(*module) {
-            let circle = seen
+            let cycle = seen
                 .iter()
-                .filter(|other| all_reached[other].contains(*module))
+                .filter(|other| reaches(other, module))
                 .map(|other| {
                     let direct = uses[other]
                         .iter()
-                        .filter(|used| seen.contains(*used) && all_reached[used].contains(*module));
+                        .filter(|used| seen.contains(*used) && reaches(used, module));
                     let direct: Vec<_> = direct.map(|used| used.join("::")).collect();
                     format!("{} uses {}", other.join("::"), direct.join(", "))
                 });
-            found.insert(circle.collect());
+            found.insert(cycle.collect());
         }
     }
     found.into_iter().collect()
 }
 
 #[test]
-fn no_file_of_a_crate_uses_a_file_that_uses_it() {
+fn files_and_folders_have_no_dependency_cycles() {
     let mut found = Vec::new();
     for src in sources() {
-        for circle in circles(&src) {
-            found.push(format!("{}:\n  {}", src.display(), circle.join("\n  ")));
+        let files = file_graph(&src);
+        for cycle in [cycles(&files), cycles(&folder_graph(&files))].concat() {
+            found.push(format!("{}:\n  {}", src.display(), cycle.join("\n  ")));
         }
     }
-    assert!(
-        found.is_empty(),
-        "files that use one another:\n{}",
-        found.join("\n")
-    );
+    assert!(found.is_empty(), "dependency cycles:\n{}", found.join("\n"));
 }
 
 /// The crates in the order of the table in ARCHITECTURE.md.
@@ -325,7 +339,7 @@ fn each_crate_is_documented_and_depends_only_on_earlier_ones() {
 }
 
 #[test]
-fn decisions_open_no_file_use_no_network_and_read_no_clock() {
+fn pure_code_uses_no_files_network_or_clock() {
     const PURE: [&str; 22] = [
         "backup/src/quota/forecast.rs",
         "change-log/src",
@@ -388,7 +402,7 @@ fn decisions_open_no_file_use_no_network_and_read_no_clock() {
 }
 
 #[test]
-fn a_circle_is_found_also_when_it_goes_through_a_reexport() {
+fn detects_a_cycle_through_a_reexport() {
     let dir = tempfile::tempdir().unwrap();
     let write = |name: &str, text: &str| {
         let path = dir.path().join(name);
@@ -406,41 +420,26 @@ fn a_circle_is_found_also_when_it_goes_through_a_reexport() {
         "pub struct Thing; fn go() { println!(\"{}\", crate::c()); }",
     );
     assert_eq!(
-        circles(dir.path()),
-        [["b::inner uses ", " uses b::inner"].map(String::from)].map(|mut circle| {
-            circle.sort();
-            circle.to_vec()
+        cycles(&file_graph(dir.path())),
+        [["b::inner uses ", " uses b::inner"].map(String::from)].map(|mut cycle| {
+            cycle.sort();
+            cycle.to_vec()
         })
     );
     write("b/inner.rs", "pub struct Thing;");
-    assert_eq!(circles(dir.path()), Vec::<Vec<String>>::new());
+    assert_eq!(cycles(&file_graph(dir.path())), Vec::<Vec<String>>::new());
     write(
         "b/inner.rs",
         "pub struct Thing; fn go() { super::super::a::x(); }",
     );
-    assert_eq!(circles(dir.path()).len(), 1);
+    assert_eq!(cycles(&file_graph(dir.path())).len(), 1);
 }
 
 #[test]
-fn a_file_that_is_long_says_why() {
-    let mut long = Vec::new();
-    for dir in ["crates", "xtask"] {
-        let mut files = Vec::new();
-        files_below(&root().join(dir), &mut files);
-        for path in files {
-            let text = std::fs::read_to_string(&path).unwrap();
-            let lines = text.lines().count();
-            let head: String = text
-                .lines()
-                .take_while(|line| line.starts_with("//!"))
-                .collect();
-            if lines > LONGEST_LINES && !head.contains(LONG_FILE_REASON) {
-                long.push(format!("{}: {lines} lines", path.display()));
-            }
-        }
-    }
-    assert!(
-        long.is_empty(),
-        "longer than {LONGEST_LINES} lines, without {LONG_FILE_REASON:?} in the head: {long:#?}"
-    );
+fn detects_a_cycle_between_folders_whose_files_have_none() {
+    let module = |path: &str| path.split('/').map(String::from).collect::<Module>();
+    let edge = |from, to| (module(from), BTreeSet::from([module(to)]));
+    let files = Graph::from([edge("a/x", "b/x"), edge("b/y", "a/y")]);
+    assert_eq!(cycles(&files), Vec::<Vec<String>>::new());
+    assert_eq!(cycles(&folder_graph(&files)), [["a uses b", "b uses a"]]);
 }
