@@ -98,11 +98,11 @@ pub enum RestoreError {
     )]
     AutoWithId,
     #[error(
-        "the value of --restore-id does not match {path} or the requested revisions. This member \
-         would be unable to join the cluster. Use the same snapshot file as on the first node, \
-         with the flags printed there. Do not mix off-site and local backups. If you use \
-         --at-revision, create one snapshot with `restore --to-snapshot` and restore that file \
-         on every node"
+        "the restore ID was generated for a different snapshot or revision, so a member restored \
+         from {path} would fail to join the cluster. Use the same snapshot file as on the first \
+         node, and pass the flags printed there. Do not use an off-site backup on one node \
+         and a local backup on another. If you use --at-revision, create one snapshot with \
+         `restore --to-snapshot` and restore that file on every node"
     )]
     NotAsOnFirstNode { path: PathBuf },
     #[error(
@@ -138,7 +138,7 @@ pub enum RestoreError {
     Segment(#[from] InSegment),
     #[error("cannot replay the WAL: {problem}")]
     NotReplayed { problem: String },
-    #[error("stopped; nothing was restored")]
+    #[error("interrupted; nothing was restored")]
     Stopped,
     #[error("cannot {action} {path}: {source}")]
     Io {

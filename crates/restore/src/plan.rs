@@ -164,9 +164,9 @@ pub fn plan(
         && settings.cluster.members().len() > 1
     {
         target.warnings.push(format!(
-            "--bump-revision auto may choose a different revision on each node, which would \
-             make the members serve inconsistent data. Use `auto` for one member only, and \
-             pass `{}` when restoring the others",
+            "--bump-revision auto may choose a different revision on each node, which would make \
+             the members serve inconsistent data. Use `auto` on this node only, and pass `{}` on \
+             the other nodes",
             ShellCommand::fragment().option("--bump-to-revision", target.revision)
         ));
     }

@@ -61,7 +61,7 @@ fn of_repository(root: &Path) -> Result<Vec<Evidence>, RestoreError> {
     let evidence = proven.flat_map(|record| {
         let own = Evidence {
             from: format!(
-                "the backup of {} taken at {}",
+                "the backup taken on {} at {}",
                 record.node, record.finished_at
             ),
             revision: record.snapshot.reached_revision(),

@@ -265,7 +265,7 @@ impl Budget {
             true if *pods == 1 => "it requires its only pod to remain available".into(),
             true => format!("it requires all {pods} of its pods to remain available"),
             false => format!(
-                "too few of its pods have been ready for the last {}h",
+                "it has had too few ready pods for the last {}h",
                 lasted.unwrap_or_default().as_hours()
             ),
         };

@@ -54,9 +54,9 @@ pub(crate) fn findings(
         breaks: Breaks::Before,
         certainty: Certainty::Certain,
         problem: format!(
-            "Certificate /{path} on node {node} {} on {}; other control-plane certificates \
-             may also be affected. The control plane on this node cannot run or be upgraded \
-             with expired certificates.",
+            "Certificate /{path} on node {node} {} on {}. Other control-plane certificates may \
+             also be affected. With expired certificates, the control plane on this node cannot \
+             run or be upgraded.",
             if is_over { "expired" } else { "expires" },
             end.strftime("%Y-%m-%d"),
         ),

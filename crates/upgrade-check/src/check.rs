@@ -293,7 +293,11 @@ impl Check {
             all.push(format!("control-plane files: {reason}"));
         }
         if self.budgets.is_incomplete() {
-            all.push("some PodDisruptionBudgets: too many workloads to check".into());
+            all.push(
+                "some PodDisruptionBudgets: the cluster has too many budgets or workloads to \
+                check them all"
+                    .into(),
+            );
         }
         if self.unreadable.count > 0 {
             all.push(format!("unreadable objects: {}", self.unreadable));

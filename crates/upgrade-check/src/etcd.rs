@@ -128,11 +128,11 @@ fn v2_data(brings: Brings, upgrade: &Upgrade) -> Finding {
              starting (\"detected disallowed custom content in v2store\"). This data is not \
              included in any backup.{unknown}"
         ),
-        advice: "Run the command below on a control-plane node to list the v2 keys and identify \
-             the application that owns them (etcd must be running with --enable-v2). Migrate \
-             the data and delete the keys. Then restart each member once with \
-             --snapshot-count=1 to purge the deleted keys from its Raft snapshot. Verify the \
-             result with `etcdutl check v2store`.".into(),
+        advice: "List the v2 keys by running the command below on a control-plane node (etcd must \
+            be running with --enable-v2). Identify the application that owns them, migrate \
+            its data, and delete the keys. Then restart each member once with --snapshot-count=1 \
+            to purge the deleted keys from its Raft snapshot. Verify the result with `etcdutl check \
+            v2store`.".into(),
         // kubeadm's etcd image has no tool for setting `ETCDCTL_API`, so use curl.
         commands: match upgrade.distribution {
             Distribution::Kubeadm { has_etcd: true } => vec![
@@ -146,8 +146,8 @@ fn v2_data(brings: Brings, upgrade: &Upgrade) -> Finding {
 fn when(brings: Brings) -> (&'static str, Certainty, bool) {
     match brings {
         Brings::Unknown => (
-            " This only applies if the upgrade includes etcd 3.6; the target etcd version could \
-             not be determined.",
+            " The target etcd version could not be determined. This finding applies only if the \
+             upgrade installs etcd 3.6.",
             Certainty::Possible,
             false,
         ),

@@ -237,8 +237,8 @@ fn refused_by_kubeadm(nodes: &Few) -> Finding {
         breaks: Breaks::During,
         certainty: Certainty::Certain,
         problem: format!(
-            "{} {nodes} {} cgroup v1, so the kubeadm preflight checks will fail before any \
-             changes are made.",
+            "{} {nodes} {} cgroup v1, so the kubeadm preflight checks will fail and the upgrade \
+             will not start.",
             nodes.of("Node", "Nodes"),
             nodes.of("uses", "use"),
         ),

@@ -179,7 +179,7 @@ fn built_in_finding(
             vec![save("kubectl get").and(delete).into()],
         ),
         false => (
-            "Rewrite all of these objects so that the API server stores them in a supported \
+            "Write these objects back unchanged so that the API server stores them in a supported \
              API version."
                 .into(),
             vec![rewrite(&resource, is_namespaced).into()],
@@ -248,7 +248,7 @@ impl Crd {
         let all: u64 = self.stored.values().map(|few| few.count).sum();
         let objects = self.stored.get(version).cloned().unwrap_or_default();
         format!(
-            "{} {} {} stored as {version}: {objects} (total across all versions: {all})",
+            "{} {} {} stored as {version} (out of {all} in total): {objects}",
             objects.count,
             self.name,
             objects.of("object is", "objects are"),
@@ -284,9 +284,9 @@ impl Crd {
         let (advice, commands) = match self.has_converter {
             true => (
                 "Export the objects with the command below. Then reinstall the last release of \
-                 this CRD's operator that still defines the old API version, because its \
-                 conversion webhook is needed to read the objects. Finally, rewrite all \
-                 objects in the current storage version.",
+                 the operator that still defines the old API version. Its conversion webhook is \
+                 needed to read the objects. Finally, rewrite all objects in the current storage \
+                 version.",
                 vec![save.into()],
             ),
             false => (

@@ -37,7 +37,7 @@ struct Needed {
 const ROLES: &str = "An upgraded API server will be unable to update the built-in RBAC roles at startup and \
  will exit after 30s";
 const NODES: &str = "A restarted kubelet will be unable to register its node";
-const PODS: &str = "New control-plane and network pods will be rejected";
+const PODS: &str = "New pods in kube-system, such as control-plane and CNI pods, will be rejected";
 const LEASES: &str =
     "Controllers will be unable to acquire their leases, and nodes will be marked unreachable";
 

@@ -187,8 +187,11 @@ fn plan_among(
 pub fn prune_flawed(repository: &Locked, newest: &Record) -> Result<Pruned, RepositoryError> {
     let is_incomplete = newest.incomplete.is_some();
     let (older_retained, reason) = match is_incomplete {
-        true => (0, "only the newest incomplete backup is retained"),
-        false => (1, "only the two newest unrestorable backups are retained"),
+        true => (0, "only the most recent incomplete backup is retained"),
+        false => (
+            1,
+            "only the two most recent unrestorable backups are retained",
+        ),
     };
     let mut older = repository.local_entries()?;
     older.retain(|entry| {

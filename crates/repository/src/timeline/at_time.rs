@@ -25,7 +25,7 @@ pub enum AtTime {
 /// The reason that the state at a timestamp is unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Unrecorded {
-    #[error("the change log has not reached that time yet")]
+    #[error("the change log does not cover that time yet")]
     NotYet,
     #[error("etcd was reset or restored around that time")]
     Reset,

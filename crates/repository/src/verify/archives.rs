@@ -39,8 +39,8 @@ enum Format {
 
 const AS_TEXT: &str = "appears to have been corrupted by a text-mode transfer, such as `kubectl \
     exec -t` or PowerShell redirection; copy it again in binary mode";
-const TEXT: &str = "is a text file, not a snapshot: it may be a server error message, a Git LFS pointer, or \
- base64-encoded data";
+const TEXT: &str = "is a text file, not a snapshot. It may be a server error message, a Git LFS \
+    pointer, or base64-encoded data";
 
 impl Format {
     fn of(head: &[u8]) -> Format {

@@ -39,8 +39,8 @@ pub async fn ask(member: &MemberClient, summary: &Summary) -> Result<HashKv, Not
     };
     if theirs.compact_revision < summary.compact_revision {
         return Err(NotComparable(format!(
-            "the hashes are not comparable because the compact revisions differ ({} on the \
-             member, {} in the snapshot); try again with a new snapshot",
+            "the member and the snapshot were compacted at different revisions ({} and {}); try \
+             again with a new snapshot",
             theirs.compact_revision, summary.compact_revision
         )));
     }

@@ -335,8 +335,7 @@ fn check_files(dir: &Path, snapshot: &Path) -> (Option<Check>, Option<Backup>) {
         // Only etcd-lifeboat writes block hashes.
         let has_hashes = dir.join(block_hashes::FILE).exists();
         let detail = format!(
-            "{RECORD_FILE} is missing, so only the snapshot can be verified, not the \
-                backup's other files"
+            "{RECORD_FILE} is missing, so files other than the snapshot cannot be verified"
         );
         return (
             has_hashes.then(|| Check::new(FILES, None, detail, start)),
@@ -432,8 +431,8 @@ fn compare_with_record(recorded: &SnapshotRecord, found: &SnapshotRecord, check:
     }
 }
 
-const NO_KEYS: &str = "the snapshot contains no keys; if your applications use the legacy etcd v2 \
-    API, their data is not included in snapshots";
+const NO_KEYS: &str = "the snapshot contains no keys. Data written through the legacy etcd v2 API \
+    is not included in snapshots";
 
 fn check_database(
     data: &Part<'_>,

@@ -268,8 +268,8 @@ fn belongs_to(
             data_dir,
             db,
             format!(
-                "the WAL does not match the database: it belongs to member {id:x}, which is not \
-                 in the member list in {}",
+                "the WAL does not match the database: it was written by member {id:x}, which is \
+                 not listed in {}",
                 db.display()
             ),
         ))

@@ -52,8 +52,8 @@ pub struct Target {
 #[non_exhaustive]
 pub enum RevisionProblem {
     #[error(
-        "the revision bump is too large: {from} + {by} exceeds the maximum revision for a \
-         restore ({HIGHEST})"
+        "the revision bump is too large: {from} + {by} exceeds the maximum allowed revision \
+         ({HIGHEST})"
     )]
     Overflow { from: i64, by: i64 },
     #[error(

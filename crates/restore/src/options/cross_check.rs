@@ -176,7 +176,9 @@ impl Reference {
         }
         let (history, _) = self.log.history_of(self.segments.iter());
         Ok(history.contradiction(&database)?.map(|revision| {
-            Verdict::Diverged(format!("revision {revision} does not match the change log"))
+            Verdict::Diverged(format!(
+                "the data at revision {revision} does not match the change log"
+            ))
         }))
     }
 }

@@ -18,7 +18,7 @@ use disk::progress::Monitor;
 use ranking::{RecoveryOption, data_loss};
 
 const BEFORE_RESTORE: &str = "this backup appears to predate the last restore on this node. Using \
-    it may reintroduce changes that the earlier restore rolled back";
+    it may reintroduce changes that were rolled back by that restore";
 
 /// The validated recovery options of a node.
 #[derive(Debug, Clone)]

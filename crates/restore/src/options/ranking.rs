@@ -180,7 +180,8 @@ pub fn data_loss(chosen: &RecoveryOption, all: &[RecoveryOption], logged: Option
     }
     if let Some(possible) = possible {
         text += &format!(
-            "; this member's data files suggest that there were changes up to revision {possible}"
+            ". This member's data files suggest that the cluster may have reached revision \
+             {possible}"
         );
     }
     if known.or(possible).is_none() {

@@ -38,8 +38,8 @@ impl FoundPoint {
         let mut rows = vec![["recovery point".into(), moment]];
         if let Some(life) = &self.life {
             let text = format!(
-                "this recovery point is from before etcd was reset or restored ({life}), so it \
-                 contains nothing written since then"
+                "this recovery point is from before etcd was reset or restored ({life}). Data \
+                 written since that reset or restore is not included"
             );
             rows.push(["warning".into(), text]);
         }

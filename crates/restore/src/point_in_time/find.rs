@@ -86,9 +86,10 @@ fn of_copy_alone(base: &Base, spans: &[Span]) -> Option<String> {
     let name = base.path.file_name()?.display();
     (record.is_brought && !has_log).then(|| {
         format!(
-            "off-site backups do not include the change log, so they cannot be rolled forward. To \
-             restore this backup as is (revision {}), specify URL#{name} without a time or \
-             revision. Run `etcd-lifeboat offsite list URL` to see the other off-site backups",
+            "off-site backups do not include the change log, so they cannot be restored to a \
+             later point in time. To restore this backup as is (revision {}), specify URL#{name} \
+             without a time or revision. Run `etcd-lifeboat offsite list URL` to see the other \
+             off-site backups",
             base.revision
         )
     })

@@ -48,7 +48,7 @@ fn text_of_nearest(before: Option<Mark>, after: Option<Mark>) -> String {
         (Some(before), Some(after)) => {
             format!("use one of the nearest recovery points: {before} or {after}")
         }
-        (Some(before), None) => format!("use the latest recovery point instead: {before}"),
+        (Some(before), None) => format!("use the most recent recovery point instead: {before}"),
         (None, Some(after)) => format!("use the earliest recovery point instead: {after}"),
         (None, None) => "there is no verified backup".into(),
     }

@@ -140,8 +140,8 @@ pub fn caveats(source: &Source, monitor: &dyn Monitor) -> Result<Vec<String>, Re
         .is_some()
     {}
     let mut caveats = vec![
-        "the change log records only keys, so etcd users, roles and unused leases are restored as \
-         they were when the backup was taken"
+        "the change log records only keys, so etcd users, roles and leases with no attached keys \
+         are restored as they were when the backup was taken"
             .to_string(),
     ];
     if !changes.left_out().is_empty() {
@@ -163,8 +163,8 @@ pub fn caveats(source: &Source, monitor: &dyn Monitor) -> Result<Vec<String>, Re
     let unknown = unlogged().count() - in_backup.map_err(|error| failed(&error))?.len();
     if unknown > 0 {
         caveats.push(format!(
-            "the TTL of {} was not recorded, so the attached keys will expire \
-             {ENDED_LEASE_TTL_S}s after the restore unless a client keeps them alive",
+            "no TTL was recorded for {}. The attached keys will expire {ENDED_LEASE_TTL_S}s after \
+             the restore unless their leases are renewed",
             counted(unknown, "lease")
         ));
     }
