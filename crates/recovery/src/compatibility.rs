@@ -241,8 +241,8 @@ fn compare_encryption(node: &ClusterSigns, backup: &ClusterSigns, misfits: &mut 
                          backup's control-plane archive"
                     )),
                     _ => misfits.warnings.push(format!(
-                        "{missing}, so the API server cannot read any objects encrypted \
-                         with that key"
+                        "{missing}, so the API server will be unable to read any objects \
+                         encrypted with that key"
                     )),
                 }
             }

@@ -224,7 +224,7 @@ fn instructions(
             let scripts = openshift_scripts();
             if keeps_disk && !scripts.stops_and_keeps {
                 lines.push(
-                    "This OpenShift version cannot recover from the data on disk, so \
+                    "This OpenShift version cannot restore etcd from the data on disk, so \
                      changes made after the backup will be lost."
                         .into(),
                 );
@@ -244,7 +244,7 @@ fn instructions(
     steps.extend(of_platform);
     if keeps_disk {
         lines.push(
-            "If no other node has newer data on disk, follow the steps below to recover \
+            "If no other node has newer data on disk, follow the steps below to restore etcd \
              from this node's disk."
                 .into(),
         );

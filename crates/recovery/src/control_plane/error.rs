@@ -23,22 +23,14 @@ pub enum NodeError {
         "cannot move {one} to {other}: the destination already exists. Decide which one to \
          keep, move the other elsewhere, and try again"
     )]
-    Both {
-        one: PathBuf,
-        other: PathBuf,
-    },
+    Both { one: PathBuf, other: PathBuf },
     #[error(
-        "cannot move {path}: it does not exist and is not already at the destination. It may have \
-         been deleted"
+        "cannot move {path}: not found at either the source or the destination. It may have been \
+         deleted"
     )]
-    Gone {
-        path: PathBuf,
-    },
+    Gone { path: PathBuf },
     #[error("`{command}` failed: {problem}")]
-    Command {
-        command: String,
-        problem: String,
-    },
+    Command { command: String, problem: String },
     #[error("cannot {action} {path}: {source}")]
     Io {
         action: &'static str,

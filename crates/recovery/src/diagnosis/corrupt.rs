@@ -61,8 +61,8 @@ fn how_to_replace(facts: &NodeFacts, alarms: &[&CorruptAlarm]) -> String {
     let mut text = match suspects.join(", ") {
         none if none.is_empty() => " etcd could not determine which member has diverged.".into(),
         suspects => format!(
-            " etcd flagged {suspects} as corrupt, but it can flag a healthy member if the \
-             leader itself is corrupt."
+            " etcd flagged {suspects} as corrupt, but this may be a false positive if the leader \
+             itself is corrupt."
         ),
     };
     text += " Compare the hashes of all members, and replace only those that disagree with the \

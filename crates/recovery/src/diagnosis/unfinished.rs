@@ -83,9 +83,9 @@ pub fn older_than_backup(facts: &NodeFacts) -> Option<String> {
     (*revision < backup.revision).then(|| {
         format!(
             "This node's previous data is older than backup {} (revision {}), so etcd was \
-             probably wiped. The previous data goes no further than revision {revision}. \
-             Restore the backup instead of using --rollback. Otherwise, Kubernetes may \
-             treat running pods and other resources as orphaned and delete them. ",
+             probably wiped. The previous data is at revision {revision} at most. Restore the \
+             backup instead of using --rollback. Otherwise, Kubernetes may treat running pods \
+             and other resources as orphaned and delete them. ",
             backup.name, backup.revision
         )
     })
@@ -151,8 +151,8 @@ fn is_stood_down(facts: &NodeFacts, unfinished: &Unfinished) -> Advice {
         text += " No reachable member has quorum. Restore etcd on one node first (this one or \
          another), then rejoin the remaining nodes.";
         if suspects_data(facts) {
-            text += " The cluster still had quorum when this node was fenced, so you may be undoing \
-             an unwanted change. If so, choose a backup taken before that change. The most \
+            text += " The cluster still had quorum when this node was fenced. If you are trying \
+             to undo an unwanted change, choose a backup taken before that change. The most \
              recent backup and this node's previous data probably include the change.";
             next.push("etcd-lifeboat list".into());
             next.extend(next_without_quorum(facts, "BACKUP-NAME"));

@@ -148,7 +148,7 @@ pub fn after_restore(platform: Platform, first: &str, others: &[&str]) -> Vec<In
     ));
     steps.push(Instruction::new(
         "Restart operators, CSI drivers and autoscalers to clear their stale caches. Run the \
-         following for each namespace that they run in:",
+         following for each of their namespaces:",
         &["kubectl -n NAMESPACE rollout restart deployment,daemonset"],
     ));
     steps

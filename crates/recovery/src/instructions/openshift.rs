@@ -180,8 +180,8 @@ fn roll_out(scripts: Scripts, is_single: bool) -> Vec<Instruction> {
     }
     if scripts.stops_and_keeps {
         steps.push(Instruction::new(
-            "If the wait stalls because etcd is still down on some nodes, force a redeployment \
-             from another terminal:",
+            "If the cluster does not stabilize because etcd is still down on some nodes, force a \
+             redeployment from another terminal:",
             &[&patch("etcd")],
         ));
         return steps;

@@ -127,7 +127,7 @@ fn before_reset(server: &Server) -> String {
     };
     if server.has_own_variables {
         text += &format!(
-            ". The command runs outside systemd, so before running it, export the Environment= \
+            ". The command runs outside systemd, so you must first export the Environment= \
              variables defined in {}.service",
             server.unit
         );

@@ -74,7 +74,7 @@ impl Step {
             Step::Place => "to move the new data directory into place",
             Step::AddMember => "to add this member to the cluster",
             Step::StartEtcd => "to start etcd",
-            Step::Promote => "to promote this member to a voting member",
+            Step::Promote => "to promote the learner to a voting member",
             Step::StartApiServer => "to start the API server",
             Step::Continue => "to start the controller manager and scheduler",
             Step::Done => "nothing",

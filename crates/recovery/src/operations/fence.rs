@@ -22,9 +22,9 @@ pub async fn stand_down(mut node: Node, console: &dyn Console) -> Result<()> {
         console.confirm(
             node.name(),
             &format!(
-                "The unfinished {} will be abandoned, and any control-plane components still \
-                 running on this node will be stopped. This node's previous etcd data will be \
-                 retained.",
+                "The unfinished {} operation will be abandoned, and any control-plane components \
+                 still running on this node will be stopped. This node's previous etcd data will \
+                 be retained.",
                 begun.operation.name()
             ),
         )?;

@@ -67,7 +67,7 @@ impl Work<'_> {
         let (unused, old): (Vec<_>, Vec<_>) = members.iter().partition(|peer| peer.name.is_empty());
         for old in old {
             self.console.report(&format!(
-                "removing this node's old member {:x} from the cluster",
+                "removing this node's old etcd member ({:x}) from the cluster",
                 old.id
             ));
             cluster.remove_member(old.id).await?;
@@ -79,7 +79,7 @@ impl Work<'_> {
         }
         let id = cluster.add_learner(own_urls.clone()).await?;
         self.console
-            .report(&format!("added this member as learner {id:x}"));
+            .report(&format!("added this node to the cluster as learner {id:x}"));
         self.journal.learner_id = Some(format!("{id:x}"));
         Ok(self.node.journal_file.write(&self.journal)?)
     }
@@ -115,7 +115,7 @@ impl Work<'_> {
             tokio::time::sleep(LOOK_EVERY).await;
         }
         self.console
-            .report("promoted this member to a voting member");
+            .report("promoted the learner to a voting member");
         Ok(())
     }
 

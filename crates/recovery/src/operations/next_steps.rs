@@ -10,8 +10,8 @@ use text::instruction::numbered;
 /// Returns the instructions shown while a restored node's controllers are paused.
 pub(super) fn pause_text(node: &Node, journal: &Journal) -> String {
     let mut text = format!(
-        "\netcd and the API server on {} are serving. The controller manager and scheduler \
-         are still stopped.\n",
+        "\netcd and the API server on {} are running. The controller manager and scheduler are \
+         still stopped.\n",
         node.name()
     );
     if journal.operation != Operation::Join {

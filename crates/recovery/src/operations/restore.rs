@@ -28,7 +28,7 @@ use text::shell::ShellCommand;
 
 const NO_OPTION: &str = "cannot restore: no usable backup or etcd data found on this node; no \
                          changes were made. Copy a backup to this node, or run `etcd-lifeboat \
-                         cluster-restore` on the other nodes to find one that can be restored";
+                         cluster-restore` on the other nodes to find one with usable data";
 
 /// The data to restore.
 pub enum RestoreFrom {

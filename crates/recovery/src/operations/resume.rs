@@ -266,8 +266,8 @@ pub(super) async fn work(node: &Node, journal: Journal, console: &dyn Console) -
                 "This node is now fenced (--stand-down). Its control plane will remain stopped, \
                  even after a reboot.\nNext, restore one control-plane node (this one or \
                  another). To get the restore command, run:\n  etcd-lifeboat cluster-restore\nIf \
-                 you restore a different node, wait until etcd is serving on it, then rejoin this \
-                 node:\n  etcd-lifeboat cluster-restore --join\n",
+                 you restore a different node, wait until etcd is running there, then rejoin \
+                 this node:\n  etcd-lifeboat cluster-restore --join\n",
             );
             Ok(())
         }
@@ -333,7 +333,7 @@ fn finish(work: &mut Work<'_>) -> Result<()> {
              kubelet\n",
         ),
         false => format!(
-            "Done: etcd on {} is serving. API servers that use it will reconnect \
+            "Done: etcd on {} is serving requests. API servers that use it will reconnect \
              automatically.\n{}",
             work.node.name(),
             text_for_others(work.node, &work.journal)

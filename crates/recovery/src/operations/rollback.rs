@@ -77,8 +77,8 @@ fn closed(node: &Node, journal: &Journal) -> RecoveryError {
         ),
         Operation::StandDown => problem!(
             "cannot roll back: restarting the old etcd member could cause split brain; no \
-             changes were made. This node has already started a restore or an attempt to join a \
-             cluster.\nTo rejoin the cluster, run:\n  etcd-lifeboat cluster-restore \
+             changes were made. A restore or join operation has already been started on this \
+             node.\nTo rejoin the cluster, run:\n  etcd-lifeboat cluster-restore \
              --join\nAlternatively, restore a backup, or use --from-this-disk to start a new \
              cluster from the previous data in {old}"
         ),
@@ -163,10 +163,9 @@ async fn start_old_member(
     // The old member could form a quorum with its former peers, alongside the restored cluster.
     if !unknown.is_empty() {
         bail!(
-            "cannot roll back: no response from {}, which may already have been restored. If \
-             so, rolling back could cause split brain. No changes were made.\nIf you are sure \
-             that no other node has been restored, run:\n  {}\nIf another node has been \
-             restored, {}",
+            "cannot roll back: no response from {}. If another node has already been restored, \
+             rolling back could cause split brain. No changes were made.\nIf you are sure that \
+             no other node has been restored, run:\n  {}\nIf another node has been restored, {}",
             unknown.join(", "),
             ShellCommand::new("etcd-lifeboat cluster-restore --rollback")
                 .option("--without", unknown.join(",")),
@@ -269,9 +268,9 @@ async fn check_does_not_serve(node: &Node, journal: &Journal, console: &dyn Cons
             if cluster_id == journal.cluster_id && work.check_others().await.is_ok() =>
         {
             bail!(
-                "refusing to roll back: the restore is almost complete, and etcd is serving \
-                 with quorum; no changes were made. To finish the restore, run:\n  \
-                 etcd-lifeboat cluster-restore --resume"
+                "refusing to roll back: the restore is almost complete, and etcd is running and \
+                 has quorum; no changes were made. To finish the restore, run:\n  etcd-lifeboat \
+                 cluster-restore --resume"
             )
         }
         _ => Ok(()),
@@ -292,7 +291,8 @@ fn lost_with(node: &Node, journal: &Journal) -> String {
             )
         }
         Err(error) => format!(
-            "The number of writes is unknown because the data directory cannot be read: {error}."
+            "Cannot determine how many writes would be lost because the data directory is \
+             unreadable: {error}."
         ),
     }
 }

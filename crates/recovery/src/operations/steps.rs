@@ -352,10 +352,10 @@ impl Work<'_> {
                     .is_some_and(|begin| begin <= old.revision) =>
             {
                 bail!(
-                    "cannot continue the restore because watches would miss updates. Clients may \
-                     have seen revisions up to {}, but the restored cluster would start at \
-                     revision {}. Run `etcd-lifeboat cluster-restore --rollback`, then retry the \
-                     restore to recalculate the revision bump",
+                    "cannot continue the restore because clients watching etcd would miss \
+                     updates. Clients may have seen revisions up to {}, but the restored cluster \
+                     would start at revision {}. Run `etcd-lifeboat cluster-restore --rollback`, \
+                     then retry the restore to recalculate the revision bump",
                     old.revision,
                     self.journal.revision.unwrap_or_default()
                 )
@@ -415,7 +415,7 @@ impl Work<'_> {
         loop {
             let last = match MemberClient::connect(&member).await {
                 Err(error) if error.is_wrong_password() => bail!(
-                    "etcd is serving but rejected the username or password; continue with \
+                    "etcd is running but rejected the username or password; retry with \
                      `etcd-lifeboat cluster-restore --resume --user root`"
                 ),
                 Err(error) => error.to_string(),
@@ -423,8 +423,8 @@ impl Work<'_> {
                     Ok(None) => return Ok(()),
                     Ok(Some(problem)) => problem,
                     Err(RecoveryError::Member(error)) if error.needs_user() => bail!(
-                        "etcd is serving but requires authentication; continue with \
-                         `etcd-lifeboat cluster-restore --resume --user root`"
+                        "etcd is running but requires authentication; retry with `etcd-lifeboat \
+                         cluster-restore --resume --user root`"
                     ),
                     Err(error) => format!("{error}"),
                 },
@@ -596,7 +596,7 @@ fn not_started(
     let cause = part.and_then(component_logs::failure_of);
     let cause = cause.map_or_else(String::new, |cause| format!(" Last fatal error: {cause}."));
     problem!(
-        "{name} is still not serving after {}s: {problem}.{cause}\n{look}\nAfter fixing the \
+        "{name} is still not ready after {}s: {problem}.{cause}\n{look}\nAfter fixing the \
          problem, run `etcd-lifeboat cluster-restore --resume`.\n{or_else}",
         within.as_secs()
     )

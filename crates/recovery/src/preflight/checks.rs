@@ -301,10 +301,10 @@ pub(crate) async fn check_not_begun(node: &Node, survey: &Survey, cluster_id: u6
     if has_begun || is_known {
         bail!(
             "cannot restore: this node has already run as a member of the restored cluster \
-             ({id}); no changes were made. Restoring it again would discard committed writes.\nTo \
-             rejoin the cluster, run:\n  etcd-lifeboat cluster-restore --join\nIf no other member \
-             is healthy, repeat the restore on all nodes to create a new cluster. Omit \
-             --restore-id on the first node."
+             ({id}); no changes were made. Restoring it again would discard committed \
+             writes.\nTo rejoin the cluster, run:\n  etcd-lifeboat cluster-restore --join\nIf no \
+             other member is healthy, repeat the restore on all nodes to create a new cluster. \
+             When you do, omit --restore-id on the first node so that a new ID is generated."
         );
     }
     Ok(())

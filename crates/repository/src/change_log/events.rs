@@ -45,16 +45,16 @@ impl fmt::Display for ChangeLogEvent {
             ),
             ChangeLogEvent::Shortened { since, max_bytes } => write!(
                 f,
-                "removed change log entries older than {since} to stay within the {} limit for \
-                 this disk, which shortens the point-in-time recovery window. To retain seven \
-                 days of changes, free up space or use a larger disk",
+                "removed change log entries older than {since} to stay within the {} size limit. \
+                 The point-in-time recovery window is now shorter. To retain seven days of \
+                 changes, free up space or use a larger disk",
                 mib(*max_bytes)
             ),
             ChangeLogEvent::LeasesUnknown { count, problem } => write!(
                 f,
                 "cannot record the TTL of {} in the change log: {problem}. After a point-in-time \
-                 restore, the attached keys may expire within a minute. If this error persists, \
-                 check the health of the etcd leader",
+                 restore, keys attached to the affected leases may expire within a minute. If \
+                 this error persists, check the health of the etcd leader",
                 counted(count, "new lease")
             ),
         }
