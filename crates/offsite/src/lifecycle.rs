@@ -52,9 +52,9 @@ pub struct EarlyRule {
 impl fmt::Display for EarlyRule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let next = match self.class {
-            Class::Day if self.is_printed => "first upload of the next day",
-            Class::Week if self.is_printed => "first upload of the next week",
-            Class::Month if self.is_printed => "first upload of the next month",
+            Class::Day if self.is_printed => "next daily backup is uploaded",
+            Class::Week if self.is_printed => "next weekly backup is uploaded",
+            Class::Month if self.is_printed => "next monthly backup is uploaded",
             _ => "next upload",
         };
         write!(

@@ -66,8 +66,8 @@ pub(crate) fn check_archives(store: &dyn Store, objects: &mut [StoredObject]) {
 
 /// Writes a corruption marker, which the node and listings will see. Returns whether it succeeded.
 pub(crate) fn mark_damaged(store: &dyn Store, object: &str) -> bool {
-    let text = "this file marks the object of the same name (without .damaged) as corrupt. Its \
-        contents do not match what the node uploaded\n";
+    let text = "this file marks the object of the same name (without .damaged) as corrupt. That \
+        object does not match what the node uploaded\n";
     let mark = Beside::Damaged.name(object);
     store.put(&mark, text.into()).is_ok()
 }

@@ -29,8 +29,8 @@ impl Signer {
         let damaged = |error| {
             let path = path.display();
             io::Error::other(format!(
-                "{path} is corrupt ({error}). Delete it, and a new signing key will be generated. \
-                 If you use --signer, specify the new public key for backups uploaded after that"
+                "{path} is corrupt ({error}). Delete it so that a new signing key is generated. \
+                 If you use --signer, you will need the new public key to verify future backups"
             ))
         };
         Ok(Signer(Ed25519KeyPair::from_pkcs8(&pkcs8).map_err(damaged)?))

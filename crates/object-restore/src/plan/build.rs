@@ -298,7 +298,8 @@ fn take_volume(item: &mut Item, volume: Volume, plan: &mut Plan) {
     match volume {
         Volume::New | Volume::Own | Volume::Waits { .. } => {}
         Volume::Empty(reason) => {
-            item.notes.push(format!("warning: empty volume ({reason})"));
+            item.notes
+                .push(format!("warning: the volume will be empty ({reason})"));
             item.is_empty_volume = true;
         }
         Volume::Kept { name, patch, note } => {

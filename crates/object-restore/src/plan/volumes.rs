@@ -124,7 +124,7 @@ impl<'v> Volumes<'v> {
             _ => return Volume::Own,
         };
         let lost = match is_in_danger(new) {
-            true => format!(", which also destroys any data on its new volume, {new}"),
+            true => format!(". Deleting the PVC destroys any data on its new volume, {new}"),
             false => String::new(),
         };
         let delete = ShellCommand::new("kubectl delete pvc")
@@ -133,8 +133,8 @@ impl<'v> Volumes<'v> {
         Volume::Waits {
             reason: format!(
                 "the PVC was recreated, but the original data is still on volume {name}. {first} \
-                 the workloads that use the PVC and delete the new PVC ({delete}){lost}. Then \
-                 run this command again"
+                 the workloads that use the PVC, delete the PVC ({delete}), then run this \
+                 command again{lost}"
             ),
             endangered,
         }

@@ -150,7 +150,7 @@ impl Probe<'_> {
             Ok(Put::Exists) => Ok("yes, with conditional writes".into()),
             Ok(Put::Created) => {
                 self.made(&self.name.clone());
-                Err("no: the destination ignores If-None-Match".into())
+                Err("no: the destination ignores If-None-Match, so objects can be replaced".into())
             }
             Err(error) => Err(error.to_string()),
         };
@@ -228,8 +228,8 @@ impl Probe<'_> {
                 match seconds.abs() <= 300 {
                     true => Ok(format!("offset from this machine: {seconds}s")),
                     false => Err(format!(
-                        "offset from this machine: {seconds}s; uploads will fail until the \
-                         offset is within 5 minutes"
+                        "offset from this machine: {seconds}s. Uploads will fail until the \
+                         clocks are within 5 minutes of each other"
                     )),
                 }
             }

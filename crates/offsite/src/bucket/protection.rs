@@ -91,7 +91,7 @@ impl Bucket<'_> {
             }
         } else if theft.removes_versions.is_none() {
             steps.push(step(
-                "Enable versioning on the bucket",
+                "Enable versioning on the bucket so that overwritten backups can be recovered",
                 vec![match software {
                     Software::MinIo => ShellCommand::new("mc version enable")
                         .arg(format!("ALIAS/{}", self.name))
@@ -213,7 +213,7 @@ impl Bucket<'_> {
                          bucket owner's account, which always has full access"
                     }
                     None => {
-                        "Replace USER with the user's name. Do not use the bucket owner's \
+                        "Replace USER with that user's name. Do not use the bucket owner's \
                          account, which always has full access. On Backblaze B2, use an \
                          application key without the deleteFiles capability instead"
                     }

@@ -90,7 +90,7 @@ impl Default for Keep {
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "invalid retention {0:?}: expected a value such as h=48,d=14,w=8,m=12 (maximum \
+    "invalid retention policy {0:?}: expected a value such as h=48,d=14,w=8,m=12 (maximum \
      {MAX_PERIODS} each)"
 )]
 pub struct KeepError(String);
