@@ -22,8 +22,8 @@ pub enum CopyError {
     State { dir: PathBuf, source: io::Error },
     #[error("cannot compress or encrypt the backup: {0}")]
     Seal(io::Error),
-    #[error("cannot upload to {store}: this node's clock differs from the destination's by {}s. \
-        The backup would expire at the wrong time. Synchronize the node's clock", .skew.as_secs().abs())]
+    #[error("cannot upload to {store}: this node's clock differs from the destination's by {}s, \
+        so the backup would expire at the wrong time. Synchronize the node's clock", .skew.as_secs().abs())]
     Clock { store: String, skew: SignedDuration },
     #[error(
         "cannot upload to {store}: {} is no longer mounted; remount it. To store off-site \

@@ -31,7 +31,7 @@ pub enum OperatorError {
     /// Another replica may hold the lease, so this one must not write.
     #[error("lost the lease: {0}")]
     LeaseLost(String),
-    #[error("a feature gate or CRD has changed, which requires a restart")]
+    #[error("the operator must restart because a feature gate or CRD has changed")]
     ClusterChanged,
 }
 
@@ -55,7 +55,7 @@ where
             Err(error) => api_error_message(&error),
         };
         if problem != reported {
-            tracing::warn!("{what} failed: {problem}; retrying");
+            tracing::warn!("cannot {what}: {problem}; retrying");
             reported = problem;
         }
         tokio::time::sleep(delay).await;
@@ -106,7 +106,7 @@ pub async fn run(
 async fn wait_for_turn(client: &Client) -> ClusterInfo {
     let mut is_reported = false;
     loop {
-        let cluster = retry_until_success("reading the cluster configuration", || {
+        let cluster = retry_until_success("read the cluster configuration", || {
             cluster_info::read_cluster_info(client)
         })
         .await;
@@ -140,7 +140,7 @@ async fn wait_for_lease(
         options.identity
     );
     let namespace = || crds::create_namespace(client, &cluster.namespace);
-    retry_until_success("creating the namespace", namespace).await;
+    retry_until_success("create the namespace", namespace).await;
     if cluster.external {
         tracing::warn!("{}", cluster_info::EXTERNAL_CONTROL_PLANE);
         return pending().await;
@@ -149,7 +149,7 @@ async fn wait_for_lease(
     // Acquiring the lease may have taken days, and stale information must not decide which CRDs are
     // created.
     let read = || cluster_info::read_cluster_info(client);
-    if retry_until_success("reading the cluster configuration", read).await == cluster {
+    if retry_until_success("read the cluster configuration", read).await == cluster {
         Ok((cluster, Arc::new(lease)))
     } else {
         Err(OperatorError::ClusterChanged)
@@ -158,13 +158,13 @@ async fn wait_for_lease(
 
 async fn run_controllers(context: Arc<Context>) -> Result<(), OperatorError> {
     let apply = || context.write(crds::apply_crds(&context.client, &context.cluster));
-    retry_until_success("creating the CRDs", apply).await;
+    retry_until_success("create the CRDs", apply).await;
     let restore = || saved_backups::restore(&context);
-    retry_until_success("recreating Backups from their saved settings", restore).await;
+    retry_until_success("recreate Backups from their saved settings", restore).await;
     let is_own_group = context.cluster.group == Group::Lifeboat;
     if is_own_group {
         let mark = || context.write(crds::mark_own_group(&context.client));
-        retry_until_success("marking the API group as in use", mark).await;
+        retry_until_success("mark the API group as in use", mark).await;
     }
     let chosen = context.options.controllers.clone();
     let evaluates = chosen.has(options::FRESHNESS);

@@ -191,7 +191,7 @@ impl<'s> Shipment<'s> {
         } = resume(state, fresh, store, dir, now, monitor)?;
         let hash_key = state.hash_key().ok_or_else(|| {
             state_error(io::Error::other(
-                "the stored hash key is invalid; remove the directory",
+                "the stored hash key is invalid. Delete that directory to reset the upload state",
             ))
         })?;
         state.begin_lock(store.lock());

@@ -71,11 +71,11 @@ impl Health {
         let mut news = self.lost.iter();
         let newest = news.find(|lost| now.duration_since(lost.since) < NEWS)?;
         let count = match self.lost.len() {
-            1 => "1 off-site backup is".into(),
-            count => format!("{count} off-site backups are"),
+            1 => "1 off-site backup is not restorable:".into(),
+            count => format!("{count} off-site backups are not restorable. For example,"),
         };
         Some(format!(
-            "{count} not restorable: part of backup {} {}",
+            "{count} part of backup {} {}",
             newest.backup, newest.loss
         ))
     }

@@ -91,8 +91,8 @@ pub(crate) fn copy(
     }
     Err(CopyError::Backup {
         name: last.name().into(),
-        problem: "the backup is corrupt, and no intact earlier backup was found to upload \
-                  instead; check the disk for errors"
+        problem: "it is corrupt, and no earlier intact backup is available to upload \
+                  instead. Check the disk for errors"
             .into(),
     })
 }

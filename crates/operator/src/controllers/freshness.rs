@@ -443,8 +443,8 @@ async fn delete_old_node_backups(
             continue;
         }
         tracing::info!(
-            "deleting NodeBackup/{name}: its node no longer exists and has not reported for \
-             more than a day"
+            "deleting NodeBackup/{name}: its node no longer exists, and the last status update \
+             was more than a day ago"
         );
         let all: Api<NodeBackup> = Api::all(context.client.clone());
         let params = DeleteParams::default();

@@ -212,7 +212,7 @@ async fn apply_objects(
             .await
             .map(|()| format!("DaemonSet {DAEMON_SET} is up to date"))
     } else if let Some(problem) = &context.cluster.api_problems.etcd_backup {
-        let message = format!("cannot create EtcdBackups for this Backup: {problem}");
+        let message = format!("cannot run backups on this schedule: {problem}");
         return Ok(StatusUpdate::degraded(
             StatusReason::ApiNotSupported,
             message,

@@ -186,8 +186,8 @@ async fn recreate(
     let mut note = format!("recreated Backup/{name} ({crd}) with its previous settings");
     if let Some(uid) = followed {
         annotations.insert(FOLLOW_OPENSHIFT.into(), follow_only(&uid));
-        note += "; it will be kept in sync with OpenShift's Backup of the same name for as long \
-         as that object exists";
+        note += ". It will stay in sync with the OpenShift Backup of the same name until that \
+         Backup is deleted";
     }
     let all: Api<Backup> = Api::all_with(context.client.clone(), &group);
     let params = PostParams::default();

@@ -172,8 +172,8 @@ impl PodPolicy<'_> {
                 &format!(
                     "variables.args.filter(arg, !(arg in {exact_flags} || (!arg.contains('$') && {prefixes}.exists(flag, arg.startsWith(flag))))).size() == 1"
                 ),
-                "must not have unsupported flags or environment variable references in its \
-                 arguments",
+                "must use only supported flags and must not reference environment variables in \
+                 its arguments",
             ),
             rule(
                 &format!(
@@ -326,8 +326,8 @@ fn privilege_rules() -> Vec<Value> {
                 )
             ),
             &format!(
-                "must be unprivileged, use a read-only root filesystem, drop all capabilities, \
-                 and add back none except {READ_CAPABILITY}"
+                "must be unprivileged, use a read-only root filesystem, and drop all \
+                 capabilities (only {READ_CAPABILITY} may be added)"
             ),
         ),
         rule(
