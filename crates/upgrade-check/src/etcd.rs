@@ -131,8 +131,8 @@ fn v2_data(brings: Brings, upgrade: &Upgrade) -> Finding {
         advice: "List the v2 keys by running the command below on a control-plane node (etcd must \
             be running with --enable-v2). Identify the application that owns them, migrate \
             its data, and delete the keys. Then restart each member once with --snapshot-count=1 \
-            to purge the deleted keys from its Raft snapshot. Verify the result with `etcdutl check \
-            v2store`.".into(),
+            to purge the deleted keys from its Raft snapshot. Verify the result with \
+            `etcdutl check v2store`.".into(),
         // kubeadm's etcd image has no tool for setting `ETCDCTL_API`, so use curl.
         commands: match upgrade.distribution {
             Distribution::Kubeadm { has_etcd: true } => vec![
