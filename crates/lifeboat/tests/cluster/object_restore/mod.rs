@@ -250,7 +250,7 @@ fn a_deleted_namespace_comes_back_by_one_command_and_stays() {
         "No changes were made",
         "skipped server-side validation for",
         "the namespace or resource type does not exist yet",
-        "warning: empty volume (the underlying disk was deleted)",
+        "warning: the volume will be empty (the underlying disk was deleted)",
         "volume kept still exists",
         "kubectl scale statefulset.apps/db -n shop --replicas=1",
     ] {

@@ -29,7 +29,7 @@ fn refused_changes() -> Vec<(&'static str, &'static str, Value, &'static str)> {
     let container = json!({"name": "more", "image": IMAGE});
     let exec = json!({"exec": {"command": ["/etcd-lifeboat", "send-backup"]}});
     let claim = json!({"name": "more", "persistentVolumeClaim": {"claimName": "claim"}});
-    let (flags, variables) = ("must not have unsupported flags", "may set only these environment variables");
+    let (flags, variables) = ("must use only supported flags", "may set only these environment variables");
     let (unprivileged, volumes) = ("must be unprivileged", "may mount only approved host paths");
     let (paths, claims) = ("at its standard mountPath", "may claim only a new, empty volume");
     vec![

@@ -94,7 +94,10 @@ fn with_another_etcdbackup_the_servers_go_on_requests_are_jobs_and_it_is_reporte
         let (holds, message) = degraded(&cluster, "weekly")?;
         holds.then_some(message)
     });
-    assert!(message.contains("cannot create EtcdBackups"), "{message}");
+    assert!(
+        message.contains("cannot run backups on this schedule"),
+        "{message}"
+    );
 
     // The operator does not keep retrying, and reports the problem once.
     std::thread::sleep(Duration::from_secs(2));
