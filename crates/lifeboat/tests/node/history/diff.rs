@@ -502,7 +502,7 @@ fn a_running_member_a_missing_log_and_a_damaged_one_are_refused() {
     other.crash();
     let foreign = other.db().ancestors().nth(2).unwrap().join("wal");
     let message = refused(&["--wal-dir", text(&foreign), text(&crashed), text(&snapshot)]);
-    assert!(message.contains("is not in the member list"), "{message}");
+    assert!(message.contains("which is not listed in"), "{message}");
     let message = refused(&[
         "--wal-dir",
         text(&foreign),

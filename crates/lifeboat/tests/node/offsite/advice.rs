@@ -282,7 +282,7 @@ fn if_the_last_backup_of_a_lost_cluster_is_damaged_the_one_before_it_gets_the_co
     let of_before = stage.path(&format!("backups/{before}/snapshot_{before}.db"));
     let whole_before = std::fs::read(&of_before).unwrap();
     node::damage_value(&stage.path("backups"), &before, b"kube-system");
-    assert!(stage.copy().contains("no intact earlier backup"));
+    assert!(stage.copy().contains("no earlier intact backup"));
     std::fs::write(&of_before, whole_before).unwrap();
     let said = stage.copy();
     assert!(

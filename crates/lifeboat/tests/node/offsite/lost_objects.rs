@@ -130,7 +130,10 @@ fn the_latest_copy_is_the_newest_one_that_comes_back_and_the_list_marks_the_othe
         "{listed}"
     );
     let said = place.fetch_latest();
-    let expected = format!("newest off-site backup, {}, is not restorable", names[1]);
+    let expected = format!(
+        "most recent off-site backup, {}, is not restorable",
+        names[1]
+    );
     assert!(said.contains(&expected), "{said}");
     assert_eq!(place.names()[1], names[..1]);
 }

@@ -108,7 +108,10 @@ fn the_change_log_restores_what_the_newest_backup_lacks() {
     };
     assert_eq!([restored("latest"), restored("--newest")], [21, 121]);
     let said = machine.follow_advice();
-    assert!(said.contains("users, roles and unused leases"), "{said}");
+    assert!(
+        said.contains("users, roles and leases with no attached keys"),
+        "{said}"
+    );
     assert_eq!(&machine.state(), workload.state());
 
     // `list` offers only what a restore can reach.
@@ -186,7 +189,7 @@ fn the_plan_says_that_the_wal_of_a_lost_database_had_later_changes() {
     machine.ok(&format!("systemctl stop etcd && rm {DB}"));
     let plan = machine.ok(&format!("{NEWEST} --plan"));
     assert!(
-        plan.contains("suggest that there were changes up to revision 5"),
+        plan.contains("suggest that the cluster may have reached revision 5"),
         "{plan}"
     );
     let (code, said) =

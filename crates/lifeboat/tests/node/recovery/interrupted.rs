@@ -331,7 +331,7 @@ fn a_restore_whose_etcd_does_not_come_up_gives_way_to_another_one() {
         }
         machine.break_etcd(script);
         let said = machine.refused("latest");
-        assert!(said.contains("is still not serving"), "{fault}: {said}");
+        assert!(said.contains("is still not ready"), "{fault}: {said}");
         if !has_old {
             machine.machine.lose_power();
             machine.machine.switch_on();
@@ -525,10 +525,7 @@ fn wrong_data_gives_way_to_other_data_before_controllers_act_on_it() {
     machine.replace("kube-apiserver", HANGS_WITHOUT_DATA);
     machine.ok("systemctl stop etcd");
     let said = machine.refused_within(10, "latest");
-    assert!(
-        said.contains("kube-apiserver is still not serving"),
-        "{said}"
-    );
+    assert!(said.contains("kube-apiserver is still not ready"), "{said}");
     assert_eq!(machine.diagnosis().1, [RESUME, STAND_DOWN]);
     let said = machine.refused("--rollback");
     assert!(said.contains("--stand-down"), "{said}");

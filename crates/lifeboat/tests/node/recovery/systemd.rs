@@ -482,7 +482,7 @@ fn an_etcd_of_systemd_is_restored_from_its_disk_joined_and_restored_from_a_backu
     assert_eq!(machines.situation(1), "stood-down");
     let said = machines.refused(1, "--rollback");
     assert!(
-        said.contains("This node has already started a restore or an attempt to join a cluster"),
+        said.contains("A restore or join operation has already been started on this node"),
         "{said}"
     );
     let flags = machines.ok(1, "grep -o -e '--members .*' /root/given-up");

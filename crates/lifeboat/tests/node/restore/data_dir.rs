@@ -301,7 +301,10 @@ fn three_members_from_one_snapshot_are_one_cluster_and_another_restore_is_not() 
     for (snapshot, more) in [(&later, &again[..]), (&snapshot, &again[..2])] {
         let flags = [text(snapshot), "--data-dir", text(&data_dir)];
         let said = refused(&[&flags[..], more].concat()).1;
-        assert!(said.contains("--restore-id does not match"), "{said}");
+        assert!(
+            said.contains("restore ID was generated for a different snapshot or revision"),
+            "{said}"
+        );
         assert!(!data_dir.exists());
     }
     // `auto` could choose a different revision on another node.

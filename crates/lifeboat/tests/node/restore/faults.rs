@@ -79,7 +79,7 @@ fn what_can_not_be_restored_is_refused_and_nothing_is_touched() {
             snapshot,
             vec!["--bump-revision=9223372036854775807", "--mark-compacted"],
             1,
-            "the maximum revision",
+            "the maximum allowed revision",
         ),
         (
             snapshot,

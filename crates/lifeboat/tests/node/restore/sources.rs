@@ -423,7 +423,7 @@ fn members_that_are_restored_with_one_token_begin_at_one_revision() {
         let result: serde_json::Value = serde_json::from_slice(&restored.stdout).unwrap();
         // With other backups on its node, a member would get another revision.
         let advice = format!(
-            "pass `--bump-to-revision {}` when restoring the others",
+            "pass `--bump-to-revision {}` on the other nodes",
             result["revision"]
         );
         assert!(told(&restored).contains(&advice), "{}", told(&restored));

@@ -76,7 +76,7 @@ fn servers_defragment_one_member_after_another_and_none_that_leads() {
         .map(|(server, name)| start(server, dir.path(), name))
         .collect();
     for agent in &agents {
-        let log = agent.wait_for("defragmented this node's etcd member");
+        let log = agent.wait_for("defragmented the etcd member on this node");
         assert!(!log.contains("cannot defragment"), "{log}");
         let metric = "last_defragmentation_timestamp_seconds 1";
         wait_until(metric, || {
