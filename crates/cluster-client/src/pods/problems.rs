@@ -158,7 +158,7 @@ mod tests {
         for (problem, expected) in [
             (
                 r#"pods "a" is forbidden: unable to validate against any security context constraint: [provider "anyuid": Forbidden: not usable by user or serviceaccount, spec.volumes[0]: Invalid value: "hostPath"]"#,
-                r#"pods "a" is forbidden: unable to validate against any security context constraint; reapply the manifests with --openshift"#,
+                r#"pods "a" is forbidden: unable to validate against any security context constraint; regenerate the manifests with --openshift"#,
             ),
             (
                 r#"pods "a" is forbidden: violates PodSecurity "restricted:latest": host namespaces (hostNetwork=true)"#,

@@ -571,7 +571,7 @@ mod tests {
         for node in [None, Some("a"), Some("b")] {
             let error = choose(node, None, name).unwrap_err();
             let command = format!(
-                "fetch STORE {name} --cluster ID`. Clusters: 1 (a, b, c; newest backup {other}), 2"
+                "fetch STORE {name} --cluster ID`. Clusters: 1 (a, b, c; most recent backup {other}), 2"
             );
             assert!(error.contains(&command), "{error}");
             assert_eq!(choose(node, Some(1), name), Ok(1));

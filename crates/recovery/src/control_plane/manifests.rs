@@ -81,7 +81,7 @@ mod tests {
         }
         assert_eq!(std::fs::read(folder.join("etcd.yaml")).unwrap(), b"one");
         let error = manifests.stop("other.yaml").unwrap_err().to_string();
-        let expected = "does not exist and is not already at the destination";
+        let expected = "not found at either the source or the destination";
         assert!(error.contains(expected), "{error}");
     }
 }

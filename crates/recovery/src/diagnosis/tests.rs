@@ -266,7 +266,7 @@ fn a_member_that_had_started_empty_is_not_taken_for_the_data_of_the_cluster() {
     };
     let text = advise(&stood_down(3)).text;
     assert!(text.contains("is older than backup"), "{text}");
-    assert!(text.contains("no further than revision 3."), "{text}");
+    assert!(text.contains("is at revision 3 at most."), "{text}");
     assert!(text.contains("(revision 100), so"), "{text}");
     let text = advise(&stood_down(100)).text;
     assert!(!text.contains("is older than backup"), "{text}");

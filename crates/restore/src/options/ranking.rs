@@ -231,13 +231,14 @@ mod tests {
             backup("old", 10, Verdict::Verified),
         ];
         let loss = data_loss(&all[2], &all, None);
-        assert!(loss.contains("at least revision 20;") && loss.ends_with("up to revision 9000"));
+        assert!(loss.contains("at least revision 20."), "{loss}");
+        assert!(loss.ends_with("may have reached revision 9000"), "{loss}");
         assert!(data_loss(&all[2], &all[1..], Some(25)).ends_with("at least revision 25"));
         assert!(data_loss(&all[2], &all[2..], Some(10)).ends_with("if any"));
         let wal = RecoveryOption {
             unreplayed_to: Some(17),
             ..database(10, Verdict::Rejected(String::new()))
         };
-        assert!(data_loss(&all[2], &[wal], None).ends_with("up to revision 17"));
+        assert!(data_loss(&all[2], &[wal], None).ends_with("may have reached revision 17"));
     }
 }

@@ -116,7 +116,7 @@ fn custom_resources_in_a_version_that_their_crd_has_lost_are_counted() {
         ("old-custom-versions", false)
     );
     assert!(finding.problem.starts_with(
-        "1 widgets.example.com object is stored as v1beta1: shop/old (total across all versions: 2)"
+        "1 widgets.example.com object is stored as v1beta1 (out of 2 in total): shop/old"
     ));
     // The patch runs only if the rewrite succeeds, or it would hide unmigrated objects.
     assert!(

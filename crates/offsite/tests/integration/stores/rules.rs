@@ -117,7 +117,7 @@ fn printed_rules_that_are_too_short_for_a_longer_keep_are_named_also_after_the_n
     bucket.node.keep = "h=48,m=24".parse().unwrap();
     for _ in 0..2 {
         let problem = bucket.problem();
-        assert!(problem.contains("after 466 days") && problem.contains("next month"));
+        assert!(problem.contains("after 466 days") && problem.contains("next monthly backup"));
     }
 }
 
