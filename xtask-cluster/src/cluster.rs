@@ -4,7 +4,7 @@
 //! holder through a Unix socket next to its state file.
 
 use crate::holder::{Answer, FaultName, HolderFiles, Request, State, serve};
-use crate::make::{Make, etcd_of, kubernetes_version};
+use crate::make::{DevClusterArgs, etcd_of, kubernetes_version};
 use crate::{control_plane, kit, kubelets, kubernetes, measure, stability};
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
@@ -15,12 +15,12 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 use test_support::kubernetes::binaries;
-use test_support::kubernetes::cluster::{Cluster, Options};
-use test_support::kubernetes::conflict::{ConflictingWriter, Object};
-use test_support::kubernetes::image::{Image, Images};
-use test_support::kubernetes::openshift::Flavour;
-use test_support::real_nodes::{self, RealNode, in_network_of};
-use test_support::requirement::patience;
+use test_support::kubernetes::cluster::{TestCluster, TestClusterOptions};
+use test_support::kubernetes::conflict::{ConflictTarget, ConflictingWriter};
+use test_support::kubernetes::image::{FakeImage, FakeImageStore};
+use test_support::kubernetes::openshift::OpenShiftFlavor;
+use test_support::real_nodes::{self, RealNode, command_in_network};
+use test_support::requirement::scaled_timeout;
 use xtask::command::output;
 
 const UP_WITHIN: Duration = Duration::from_secs(120);
@@ -38,7 +38,7 @@ pub(crate) struct Args {
 #[derive(clap::Subcommand)]
 enum What {
     /// Start one
-    Up(Make),
+    Up(DevClusterArgs),
     /// End it, and remove everything of it
     Down,
     /// Say how each part of it is
@@ -98,7 +98,7 @@ enum What {
     /// Watch the pods of a cluster for 45 minutes, and count their restarts
     Stability(stability::Args),
     #[command(hide = true)]
-    Hold(Make),
+    Hold(DevClusterArgs),
 }
 
 pub(crate) fn run(args: Args) -> Result<()> {
@@ -158,7 +158,7 @@ pub(crate) fn run(args: Args) -> Result<()> {
                 let way = place.answer(&Request::WayToApiServer)?;
                 let (pid, kubeconfig) =
                     way.trim().split_once(' ').context("a process and a file")?;
-                in_network_of(pid.parse()?, Path::new(kubeconfig), &state.kubectl)
+                command_in_network(pid.parse()?, Path::new(kubeconfig), &state.kubectl)
             } else {
                 let mut command = Command::new(&state.kubectl);
                 command.env("KUBECONFIG", &state.kubeconfig);
@@ -177,7 +177,7 @@ pub(crate) fn run(args: Args) -> Result<()> {
             patch,
             seconds,
         } => {
-            let object = Object {
+            let object = ConflictTarget {
                 api_version: &api_version,
                 kind: &kind,
                 namespace: namespace.as_deref(),
@@ -189,7 +189,7 @@ pub(crate) fn run(args: Args) -> Result<()> {
     }
 }
 
-fn up(name: &str, place: &HolderFiles, make: &Make) -> Result<()> {
+fn up(name: &str, place: &HolderFiles, make: &DevClusterArgs) -> Result<()> {
     let lock = File::create(&place.lock)?;
     ensure!(
         lock.try_lock().is_ok(),
@@ -198,7 +198,7 @@ fn up(name: &str, place: &HolderFiles, make: &Make) -> Result<()> {
     drop(lock);
     let mut up_within = UP_WITHIN;
     if make.kubelets {
-        if let Some(missing) = real_nodes::missing(make.filesystem()) {
+        if let Some(missing) = real_nodes::missing_prerequisite(make.filesystem()) {
             bail!("nodes with kubelets cannot run on this machine: {missing}");
         }
         kit::provide(kubernetes_version(make)?, &etcd_of(make)?)?;
@@ -220,7 +220,7 @@ fn up(name: &str, place: &HolderFiles, make: &Make) -> Result<()> {
         .stderr(log)
         .spawn()
         .context("start setsid (Debian package util-linux)")?;
-    let deadline = Instant::now() + patience(up_within);
+    let deadline = Instant::now() + scaled_timeout(up_within);
     while !place.state.exists() {
         if let Some(status) = holder.try_wait()? {
             let log = std::fs::read_to_string(&place.log)?;
@@ -262,31 +262,31 @@ fn exec(place: &HolderFiles, program: &Path, args: &[String]) -> Result<std::io:
     }
     let way = place.answer(&Request::WayToApiServer)?;
     let (pid, kubeconfig) = way.trim().split_once(' ').context("a process and a file")?;
-    let mut command = in_network_of(pid.parse()?, Path::new(kubeconfig), program);
+    let mut command = command_in_network(pid.parse()?, Path::new(kubeconfig), program);
     Ok(command.args(args).exec())
 }
 
 /// Builds any missing binaries, and returns the options for the requested cluster.
-fn options(make: &Make) -> Result<Options> {
+fn options(make: &DevClusterArgs) -> Result<TestClusterOptions> {
     let version = kubernetes_version(make)?;
     control_plane::provide(version)?;
     if let Err(error) = kubernetes::provide_tools() {
         eprintln!("no kubectl logs and exec: {error:#}");
     }
-    let mut images = Images::default();
+    let mut images = FakeImageStore::default();
     for (name, program) in make.images()? {
-        images = images.with(&name, Image::of_program(&program));
+        images = images.with(&name, FakeImage::from_binary(&program));
     }
     ensure!(
         (1..=7).contains(&make.nodes),
         "--nodes {}: 1 to 7",
         make.nodes
     );
-    Ok(Options {
+    Ok(TestClusterOptions {
         nodes: make.nodes,
         kubernetes: binaries::find(version).context("no Kubernetes")?,
         etcd: etcd_of(make)?,
-        openshift: make.openshift.then_some(Flavour {
+        openshift: make.openshift.then_some(OpenShiftFlavor {
             upstream_backups: make.upstream_backups,
         }),
         images,
@@ -295,14 +295,14 @@ fn options(make: &Make) -> Result<Options> {
 }
 
 /// Runs a cluster until a `Down` request arrives.
-fn hold(place: &HolderFiles, make: &Make) -> Result<()> {
+fn hold(place: &HolderFiles, make: &DevClusterArgs) -> Result<()> {
     let lock = File::create(&place.lock)?;
     lock.try_lock().context("another process holds it")?;
     if make.kubelets {
         return kubelets::hold(place, make);
     }
     let options = options(make)?;
-    let cluster = Cluster::start(&options);
+    let cluster = TestCluster::start(&options);
     let listener = UnixListener::bind(&place.socket)?;
     let nodes = cluster
         .nodes()
@@ -311,14 +311,14 @@ fn hold(place: &HolderFiles, make: &Make) -> Result<()> {
     let state = State {
         kubeconfig: cluster.kubeconfig().into(),
         kubectl: options.kubernetes.program("kubectl"),
-        started_in_s: cluster.started_in().as_secs_f64(),
+        started_in_s: cluster.startup_duration().as_secs_f64(),
         nodes: nodes.collect(),
         kubelets: false,
     };
     serve(place, &listener, &state, cluster, answer)
 }
 
-fn answer(cluster: &mut Cluster, request: Request) -> Answer {
+fn answer(cluster: &mut TestCluster, request: Request) -> Answer {
     match request {
         Request::Down => Ok(String::new()),
         Request::Status => {
@@ -340,7 +340,7 @@ fn answer(cluster: &mut Cluster, request: Request) -> Answer {
 
 fn conflict(
     place: &HolderFiles,
-    object: &Object<'_>,
+    object: &ConflictTarget<'_>,
     patch: &Value,
     duration: Duration,
 ) -> Result<()> {
@@ -349,7 +349,8 @@ fn conflict(
         .enable_all()
         .build()?;
     runtime.block_on(async {
-        let client = test_support::kubernetes::cluster::client_of(&state.kubeconfig).await;
+        let client =
+            test_support::kubernetes::cluster::client_from_kubeconfig(&state.kubeconfig).await;
         let writer = ConflictingWriter::start(client, object, patch);
         tokio::time::sleep(duration).await;
         println!("{} writes", writer.writes());

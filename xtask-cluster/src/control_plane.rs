@@ -3,11 +3,13 @@
 use anyhow::{Context, Result, bail, ensure};
 use std::path::PathBuf;
 use std::process::Command;
-use test_support::kubernetes::binaries::{PROGRAMS, Version, cache_dir, find, in_dir};
+use test_support::kubernetes::binaries::{
+    KubernetesMinorVersion, PROGRAMS, cache_dir, find, in_dir,
+};
 use xtask::command::{output, root, run as run_command};
 
 /// Builds a version unless it is cached.
-pub(crate) fn provide(version: Version) -> Result<()> {
+pub(crate) fn provide(version: KubernetesMinorVersion) -> Result<()> {
     if find(version).is_some() {
         return Ok(());
     }
@@ -47,7 +49,7 @@ pub(crate) fn provide(version: Version) -> Result<()> {
 }
 
 /// Returns the version that the Go module pins, such as `v1.37.2`.
-pub(crate) fn full_version(version: Version) -> Result<String> {
+pub(crate) fn full_version(version: KubernetesMinorVersion) -> Result<String> {
     let module = root().join("xtask/kubernetes").join(version.to_string());
     let printed = output(Command::new("go").current_dir(module).args([
         "list",
@@ -62,7 +64,7 @@ pub(crate) fn full_version(version: Version) -> Result<String> {
 }
 
 /// Returns the linker flags that set the version that Kubernetes binaries report.
-pub(crate) fn link_flags(version: Version, full: &str) -> String {
+pub(crate) fn link_flags(version: KubernetesMinorVersion, full: &str) -> String {
     let stamp =
         |name: &str, value: &str| format!("-X k8s.io/component-base/version.{name}={value}");
     [

@@ -6,7 +6,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::PathBuf;
 use test_support::etcd_binaries;
-use test_support::kubernetes::faults::Fault;
+use test_support::kubernetes::faults::ClusterFault;
 
 #[derive(Clone, Copy, clap::ValueEnum, Serialize, Deserialize)]
 pub(crate) enum FaultName {
@@ -23,17 +23,17 @@ pub(crate) enum FaultName {
 }
 
 impl FaultName {
-    pub(crate) fn fault(self) -> Fault {
+    pub(crate) fn fault(self) -> ClusterFault {
         match self {
-            FaultName::Stop => Fault::Stop,
-            FaultName::Start => Fault::Start,
-            FaultName::Restart => Fault::Restart,
-            FaultName::Freeze => Fault::Freeze,
-            FaultName::Thaw => Fault::Thaw,
-            FaultName::Cut => Fault::Cut,
-            FaultName::Heal => Fault::Heal,
-            FaultName::Fill => Fault::Fill,
-            FaultName::MakeReadOnly => Fault::MakeReadOnly,
+            FaultName::Stop => ClusterFault::Stop,
+            FaultName::Start => ClusterFault::Start,
+            FaultName::Restart => ClusterFault::Restart,
+            FaultName::Freeze => ClusterFault::Freeze,
+            FaultName::Thaw => ClusterFault::Thaw,
+            FaultName::Cut => ClusterFault::Cut,
+            FaultName::Heal => ClusterFault::Heal,
+            FaultName::Fill => ClusterFault::Fill,
+            FaultName::MakeReadOnly => ClusterFault::MakeReadOnly,
         }
     }
 }

@@ -5,10 +5,10 @@ use crate::control_plane;
 use anyhow::{Context, Result};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use test_support::etcd_binaries::Binaries;
-use test_support::kubernetes::binaries::{Version, find};
+use test_support::etcd_binaries::EtcdInstallation;
+use test_support::kubernetes::binaries::{KubernetesMinorVersion, find};
 use test_support::real_nodes::kit::{PAUSE, REVISION, nodes_dir, scripts};
-use test_support::real_nodes::{ImageContent, Kit, with_libraries, write_image};
+use test_support::real_nodes::{ImageContent, NodeKit, with_libraries, write_image};
 use xtask::command::{output, root, run as run_command};
 
 /// Needed in addition to the control-plane binaries.
@@ -31,11 +31,14 @@ const PACKAGES: [&str; 7] = [
 ];
 
 /// Builds the kit for these versions unless it is cached.
-pub(crate) fn provide(kubernetes: Version, etcd: &Binaries) -> Result<Kit> {
+pub(crate) fn provide(
+    kubernetes: KubernetesMinorVersion,
+    etcd: &EtcdInstallation,
+) -> Result<NodeKit> {
     control_plane::provide(kubernetes)?;
     let binaries = find(kubernetes).context("the programs of the control plane are missing")?;
     let version = control_plane::full_version(kubernetes)?;
-    let kit = Kit::of(&version, &etcd_version(etcd)?);
+    let kit = NodeKit::for_versions(&version, &etcd_version(etcd)?);
     let place = kit.dir.clone();
     if !place.exists() {
         let node_programs = node_programs(kubernetes, &kit.kubernetes)?;
@@ -58,7 +61,7 @@ pub(crate) fn provide(kubernetes: Version, etcd: &Binaries) -> Result<Kit> {
     Ok(kit)
 }
 
-fn etcd_version(etcd: &Binaries) -> Result<String> {
+fn etcd_version(etcd: &EtcdInstallation) -> Result<String> {
     let printed = output(Command::new(&etcd.etcd).arg("--version"))?;
     let line = printed.lines().next().unwrap_or_default();
     let version = line.strip_prefix("etcd Version: ");
@@ -70,7 +73,7 @@ fn etcd_version(etcd: &Binaries) -> Result<String> {
 }
 
 /// Builds the kubelet, kubeadm and kube-proxy.
-fn node_programs(version: Version, full: &str) -> Result<PathBuf> {
+fn node_programs(version: KubernetesMinorVersion, full: &str) -> Result<PathBuf> {
     let place = nodes_dir().join(format!("kubernetes-{version}"));
     if place.exists() {
         return Ok(place);
@@ -158,11 +161,11 @@ fn library_dir(unpacked: &Path) -> Result<PathBuf> {
 
 fn fill(
     kit: &Path,
-    versions: &Kit,
+    versions: &NodeKit,
     node_programs: &Path,
     runtime: &Path,
     control_plane: &Path,
-    etcd: &Binaries,
+    etcd: &EtcdInstallation,
 ) -> Result<()> {
     for dir in ["bin", "cni", "images", "scripts"] {
         std::fs::create_dir_all(kit.join(dir))?;

@@ -2,18 +2,18 @@
 
 use crate::holder::{Answer, HolderFiles, Request, State, serve};
 use crate::kit;
-use crate::make::{Make, etcd_of, kubernetes_version};
+use crate::make::{DevClusterArgs, etcd_of, kubernetes_version};
 use anyhow::{Context, Result};
 use std::os::unix::net::UnixListener;
 use std::time::Instant;
 use test_support::kubernetes::binaries;
-use test_support::real_nodes::{ImageContent, KubeadmCluster, Options, write_image};
+use test_support::real_nodes::{ImageContent, KubeadmCluster, KubeadmOptions, write_image};
 
 /// Runs a cluster with kubelets until a `Down` request arrives.
-pub(crate) fn hold(place: &HolderFiles, make: &Make) -> Result<()> {
+pub(crate) fn hold(place: &HolderFiles, make: &DevClusterArgs) -> Result<()> {
     let start = Instant::now();
     let version = kubernetes_version(make)?;
-    let options = Options {
+    let options = KubeadmOptions {
         kit: kit::provide(version, &etcd_of(make)?)?,
         nodes: make.nodes,
         filesystem: make.filesystem(),
@@ -69,7 +69,7 @@ fn answer(cluster: &mut KubeadmCluster, request: Request) -> Answer {
         }
         Request::WayToApiServer => {
             let on = cluster.nodes().iter().find(|node| node.is_on());
-            let (pid, kubeconfig) = cluster.way_to(on.ok_or("all nodes are switched off")?)?;
+            let (pid, kubeconfig) = cluster.api_access(on.ok_or("all nodes are switched off")?)?;
             Ok(format!("{pid} {}", kubeconfig.display()))
         }
         Request::Join => {

@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::Instant;
 use test_support::etcd_binaries;
 use test_support::kubernetes::binaries::{HELM, PROVISIONER, STREAMS, VERSIONS, find, tool};
-use test_support::real_nodes::kit::ETCD_OF_NODES;
+use test_support::real_nodes::kit::NODE_ETCD_VERSION;
 use test_support::tools::{ETCD_ALERTS, KREW, MONITORING_CRDS, OPERATORHUB, REGISTRY, VERSITYGW};
 use xtask::command::{output, root, run as run_command};
 use xtask::etcd;
@@ -26,7 +26,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     };
     provide_tools()?;
     let missing = etcd::provide();
-    let etcd = etcd_binaries::find(ETCD_OF_NODES).with_context(|| missing.join("\n"))?;
+    let etcd = etcd_binaries::find(NODE_ETCD_VERSION).with_context(|| missing.join("\n"))?;
     for version in versions {
         let start = Instant::now();
         control_plane::provide(*version)?;

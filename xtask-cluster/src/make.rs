@@ -2,13 +2,13 @@
 
 use anyhow::{Context, Result};
 use std::path::PathBuf;
-use test_support::etcd_binaries::{self, Binaries};
+use test_support::etcd_binaries::{self, EtcdInstallation};
 use test_support::kubernetes::binaries::{self, VERSIONS};
-use test_support::real_nodes::Filesystem;
+use test_support::real_nodes::NodeFilesystem;
 use xtask::etcd;
 
 #[derive(clap::Args, Clone)]
-pub(crate) struct Make {
+pub(crate) struct DevClusterArgs {
     /// Control-plane nodes, each with a member of etcd
     #[arg(long, default_value = "3")]
     pub(crate) nodes: usize,
@@ -35,7 +35,7 @@ pub(crate) struct Make {
     image: Vec<String>,
 }
 
-impl Make {
+impl DevClusterArgs {
     /// Converts the settings back to command-line flags.
     pub(crate) fn to_args(&self) -> Vec<String> {
         let mut args = vec![
@@ -56,11 +56,11 @@ impl Make {
     }
 
     /// Returns the filesystem for the disks of nodes with kubelets.
-    pub(crate) fn filesystem(&self) -> Filesystem {
+    pub(crate) fn filesystem(&self) -> NodeFilesystem {
         if self.reflinks {
-            Filesystem::XfsWithReflinks
+            NodeFilesystem::XfsWithReflinks
         } else {
-            Filesystem::Ext4
+            NodeFilesystem::Ext4
         }
     }
 
@@ -78,7 +78,9 @@ impl Make {
     }
 }
 
-pub(crate) fn kubernetes_version(make: &Make) -> Result<binaries::Version> {
+pub(crate) fn kubernetes_version(
+    make: &DevClusterArgs,
+) -> Result<binaries::KubernetesMinorVersion> {
     match &make.kubernetes {
         None => VERSIONS.into_iter().max().context("a version"),
         Some(named) => VERSIONS
@@ -88,8 +90,8 @@ pub(crate) fn kubernetes_version(make: &Make) -> Result<binaries::Version> {
     }
 }
 
-pub(crate) fn etcd_of(make: &Make) -> Result<Binaries> {
-    let named = |version: &etcd_binaries::Version| version.to_string() == make.etcd;
+pub(crate) fn etcd_of(make: &DevClusterArgs) -> Result<EtcdInstallation> {
+    let named = |version: &etcd_binaries::EtcdMinorVersion| version.to_string() == make.etcd;
     let version = etcd_binaries::VERSIONS.into_iter().find(named);
     let version = version.with_context(|| {
         format!(

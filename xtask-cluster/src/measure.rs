@@ -7,7 +7,7 @@
 use anyhow::{Context, Result, bail, ensure};
 use cluster_api::resources::Backup;
 use cluster_client::api_group::read_group;
-use cluster_client::names::REPOSITORY;
+use cluster_client::names::HOST_BACKUP_DIR;
 use k8s_openapi::api::core::v1::Namespace;
 use kube::api::{Api, Patch, PatchParams};
 use serde_json::json;
@@ -15,8 +15,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
-use test_support::etcd_client::Client;
-use test_support::kubernetes::cluster::client_of;
+use test_support::etcd_client::BlockingEtcdClient;
+use test_support::kubernetes::cluster::client_from_kubeconfig;
 use test_support::pki::Pki;
 use test_support::real_nodes::RealNode;
 use xtask::command::output;
@@ -100,9 +100,9 @@ struct Measured {
 /// Runs the measurement. The caller must be in the node's network namespace.
 pub(crate) fn run(args: &Args, node_process: u32, kubeconfig: &Path) -> Result<()> {
     let pki = pki_of(&PathBuf::from(format!("/proc/{node_process}/root")));
-    let connect = || Client::connect_with("https://127.0.0.1:2379", Some(&pki));
+    let connect = || BlockingEtcdClient::connect_with("https://127.0.0.1:2379", Some(&pki));
     let runtime = tokio::runtime::Runtime::new()?;
-    let api = runtime.block_on(client_of(kubeconfig));
+    let api = runtime.block_on(client_from_kubeconfig(kubeconfig));
     let group = runtime.block_on(read_group(&api))?;
     let set_schedule = |schedule: &str| -> Result<()> {
         let patch = Patch::Merge(json!({"spec": {"etcd": {"schedule": schedule}}}));
@@ -137,10 +137,10 @@ pub(crate) fn run(args: &Args, node_process: u32, kubeconfig: &Path) -> Result<(
     let round = Duration::from_secs(args.minutes * 60) / args.rounds;
     let (mut without, mut with) = (Measured::default(), Measured::default());
     let mut cost = vec![Cost::default(); CONTAINERS.len()];
-    let repository = PathBuf::from(format!("/proc/{node_process}/root{REPOSITORY}"));
+    let repository = PathBuf::from(format!("/proc/{node_process}/root{HOST_BACKUP_DIR}"));
     ensure!(
         repository.is_dir(),
-        "the node has no backups in {REPOSITORY}: wait for the first one"
+        "the node has no backups in {HOST_BACKUP_DIR}: wait for the first one"
     );
     let probe = |measured: &mut Measured| {
         probe(measured, round, &client, &runtime, &api, &repository);
@@ -214,7 +214,7 @@ pub(crate) fn run(args: &Args, node_process: u32, kubeconfig: &Path) -> Result<(
 fn probe(
     measured: &mut Measured,
     duration: Duration,
-    etcd: &Client,
+    etcd: &BlockingEtcdClient,
     runtime: &tokio::runtime::Runtime,
     api: &kube::Client,
     repository: &Path,

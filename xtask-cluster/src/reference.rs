@@ -1,7 +1,7 @@
 //! Generates `docs/reference/custom-resources.md` and `docs/reference/status-resources.md` from the
 //! CRD schemas.
 
-use cluster_api::api_group::Group;
+use cluster_api::api_group::ApiGroup;
 use cluster_api::resources;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
     JSONSchemaProps, JSONSchemaPropsOrArray,
@@ -46,7 +46,7 @@ pub(crate) fn reports() -> String {
 
 fn page(head: &str, part: &str) -> String {
     let mut text = String::from(head);
-    for definition in resources::crds(Group::Lifeboat) {
+    for definition in resources::crds(ApiGroup::Lifeboat) {
         let names = &definition.spec.names;
         for version in &definition.spec.versions {
             let schema = version.schema.as_ref();

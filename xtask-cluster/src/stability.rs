@@ -7,7 +7,7 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-const LOOK_EACH: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_secs(30);
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
@@ -29,7 +29,7 @@ pub(crate) fn run(args: &Args, kubectl: impl Fn(&[&str]) -> Result<String>) -> R
     );
     let mut known = before.clone();
     while start.elapsed() < Duration::from_secs(args.minutes * 60) {
-        std::thread::sleep(LOOK_EACH.min(Duration::from_secs(args.minutes * 60)));
+        std::thread::sleep(POLL_INTERVAL.min(Duration::from_secs(args.minutes * 60)));
         let now = containers(&kubectl)?;
         for (container, state) in &now {
             if known.get(container) != Some(state) {

@@ -1,7 +1,7 @@
 //! Generates CycloneDX 1.5 and SPDX 2.3 bills of materials for vulnerability and license scanners.
 
 use crate::dependencies::Dependency;
-use crate::source::Source;
+use crate::source::CheckoutInfo;
 use anyhow::Result;
 use serde_json::{Value, json};
 use std::process::Command;
@@ -69,7 +69,11 @@ pub(crate) fn cyclonedx(dependencies: &[Dependency], sha256: &str) -> Result<Str
 }
 
 /// Renders an SPDX 2.3 document.
-pub(crate) fn spdx(dependencies: &[Dependency], sha256: &str, source: &Source) -> Result<String> {
+pub(crate) fn spdx(
+    dependencies: &[Dependency],
+    sha256: &str,
+    source: &CheckoutInfo,
+) -> Result<String> {
     let std = StandardLibrary::of_this_compiler()?;
     let package = |id: &str, name: &str, version: &str, license: &str, sha256: Option<&str>| {
         let mut package = json!({

@@ -45,13 +45,13 @@ pub(crate) const TARGETS: [Target; 2] = [
     },
 ];
 
-pub(crate) struct Built {
+pub(crate) struct ReleaseBinary {
     pub(crate) target: Target,
     pub(crate) path: PathBuf,
 }
 
 /// Builds for all targets and prints a summary.
-pub(crate) fn run() -> Result<Vec<Built>> {
+pub(crate) fn run() -> Result<Vec<ReleaseBinary>> {
     let built = build_for(&TARGETS)?;
     let mut sums = String::new();
     for program in &built {
@@ -88,7 +88,7 @@ pub(crate) fn dist_dir() -> PathBuf {
 }
 
 /// Builds the release binary for this machine's architecture.
-pub(crate) fn build_here() -> Result<Built> {
+pub(crate) fn build_here() -> Result<ReleaseBinary> {
     let here = TARGETS
         .into_iter()
         .find(Target::is_here)
@@ -98,17 +98,17 @@ pub(crate) fn build_here() -> Result<Built> {
 }
 
 /// Returns the binaries that [`run`] left in a directory.
-pub(crate) fn built_in(dir: &Path) -> Result<Vec<Built>> {
+pub(crate) fn built_in(dir: &Path) -> Result<Vec<ReleaseBinary>> {
     let take = |target: &Target| {
         let path = dir.join(file_name(target));
         check_static(&path)?;
         let target = *target;
-        Ok(Built { target, path })
+        Ok(ReleaseBinary { target, path })
     };
     TARGETS.iter().map(take).collect()
 }
 
-pub(crate) fn runs_here(built: &Built) -> bool {
+pub(crate) fn runs_here(built: &ReleaseBinary) -> bool {
     built.target.is_here()
 }
 
@@ -117,7 +117,7 @@ fn file_name(target: &Target) -> String {
 }
 
 /// Builds all targets in one Cargo call, since each one's last step takes minutes on a single core.
-fn build_for(targets: &[Target]) -> Result<Vec<Built>> {
+fn build_for(targets: &[Target]) -> Result<Vec<ReleaseBinary>> {
     let dist_dir = dist_dir();
     std::fs::create_dir_all(&dist_dir)?;
     let mut build = cargo();
@@ -146,7 +146,7 @@ fn build_for(targets: &[Target]) -> Result<Vec<Built>> {
         run_command(Command::new(strip).arg(&path))?;
         check_static(&path)?;
         let target = *target;
-        Ok(Built { target, path })
+        Ok(ReleaseBinary { target, path })
     };
     targets.iter().map(take).collect()
 }
@@ -218,7 +218,7 @@ fn cargo_home() -> PathBuf {
 }
 
 /// Reports the binary's `--version` output, if it runs natively or under emulation.
-fn runs(program: &Built) -> Option<String> {
+fn runs(program: &ReleaseBinary) -> Option<String> {
     let version = |command: &mut Command| output(command.arg("--version")).ok();
     let here = version(&mut Command::new(&program.path));
     let emulated = || version(Command::new(program.target.emulator).arg(&program.path));

@@ -9,7 +9,7 @@ use anyhow::{Context, Result, bail};
 use std::path::Path;
 use std::process::Command;
 use test_support::etcd_binaries::{
-    Binaries, VERSIONS, Version, cache_dir, dump_logs, find, in_dir,
+    EtcdInstallation, EtcdMinorVersion, VERSIONS, cache_dir, dump_logs, find, in_dir,
 };
 
 const DEBIAN_KEYRING: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
@@ -30,7 +30,7 @@ pub fn run() -> Result<()> {
 
 /// Provides all missing versions, and returns an error message for each one that failed.
 pub fn provide() -> Vec<String> {
-    let get = |version: &Version| {
+    let get = |version: &EtcdMinorVersion| {
         let error = provide_version(*version).err()?;
         Some(format!("etcd {version} cannot be had: {error:#}"))
     };
@@ -47,7 +47,7 @@ fn provide_dump_logs() -> Result<()> {
     if program.is_file() {
         return Ok(());
     }
-    let version = Version(3, 6);
+    let version = EtcdMinorVersion(3, 6);
     let staging = staging(version)?;
     let built = staging.path().join("etcd-dump-logs");
     build(version, "go.etcd.io/etcd/v3/tools/etcd-dump-logs", &built)?;
@@ -55,13 +55,17 @@ fn provide_dump_logs() -> Result<()> {
 }
 
 /// Returns any available version, or else provides the one that is quickest to get.
-pub fn provide_one() -> Result<Binaries> {
+pub fn provide_one() -> Result<EtcdInstallation> {
     if let Some(binaries) = VERSIONS.into_iter().rev().find_map(find) {
         return Ok(binaries);
     }
     let mut problems = Vec::new();
     // Try the packaged versions first, since the others must be built.
-    for version in [Version(3, 5), Version(3, 4), Version(3, 6)] {
+    for version in [
+        EtcdMinorVersion(3, 5),
+        EtcdMinorVersion(3, 4),
+        EtcdMinorVersion(3, 6),
+    ] {
         match provide_version(version) {
             Ok(()) => return find(version).context("the etcd that was fetched is missing"),
             Err(error) => problems.push(format!("etcd {version} cannot be had: {error:#}")),
@@ -70,19 +74,19 @@ pub fn provide_one() -> Result<Binaries> {
     bail!("{}", problems.join("\n"))
 }
 
-fn provide_version(version: Version) -> Result<()> {
+fn provide_version(version: EtcdMinorVersion) -> Result<()> {
     if find(version).is_some() {
         return Ok(());
     }
     match version {
-        Version(3, 4) => from_debian(version, "bookworm"),
-        Version(3, 5) => from_debian(version, "trixie"),
+        EtcdMinorVersion(3, 4) => from_debian(version, "bookworm"),
+        EtcdMinorVersion(3, 5) => from_debian(version, "trixie"),
         _ => from_go(version),
     }
 }
 
 /// Creates a staging directory in the cache, so that a version is published with one rename.
-fn staging(version: Version) -> Result<tempfile::TempDir> {
+fn staging(version: EtcdMinorVersion) -> Result<tempfile::TempDir> {
     let cache = cache_dir();
     std::fs::create_dir_all(&cache).with_context(|| format!("create {}", cache.display()))?;
     tempfile::Builder::new()
@@ -91,7 +95,7 @@ fn staging(version: Version) -> Result<tempfile::TempDir> {
         .with_context(|| format!("create a folder in {}", cache.display()))
 }
 
-fn publish(staging: &Path, version: Version) -> Result<()> {
+fn publish(staging: &Path, version: EtcdMinorVersion) -> Result<()> {
     if in_dir(staging, version).is_none() {
         bail!("what was got is no etcd {version} with its etcdctl");
     }
@@ -102,7 +106,7 @@ fn publish(staging: &Path, version: Version) -> Result<()> {
     std::fs::rename(staging, &place).with_context(|| format!("rename to {}", place.display()))
 }
 
-fn from_debian(version: Version, suite: &str) -> Result<()> {
+fn from_debian(version: EtcdMinorVersion, suite: &str) -> Result<()> {
     let site = debian_site().context("find this machine's Debian source")?;
     let staging = staging(version)?;
     let dir = staging.path();
@@ -165,7 +169,7 @@ pub fn debian_site() -> Result<String> {
         .context("apt knows no Debian source; run `apt-get update` once")
 }
 
-fn from_go(version: Version) -> Result<()> {
+fn from_go(version: EtcdMinorVersion) -> Result<()> {
     let staging = staging(version)?;
     for (package, name) in [
         ("go.etcd.io/etcd/server/v3", "etcd"),
@@ -178,7 +182,7 @@ fn from_go(version: Version) -> Result<()> {
 }
 
 /// Builds a program from the Go module of a version.
-fn build(version: Version, package: &str, to: &Path) -> Result<()> {
+fn build(version: EtcdMinorVersion, package: &str, to: &Path) -> Result<()> {
     let module = root().join("xtask/etcd").join(version.to_string());
     run_command(
         Command::new("go")

@@ -2,10 +2,10 @@
 //! OCI image specification 1.1.
 
 use crate::archive::{Archive, gzip};
-use crate::dist::{self, Built};
+use crate::dist::{self, ReleaseBinary};
 use crate::image_layout::{CONFIG, INDEX, ImageLayout, MANIFEST, digest};
 use crate::licenses;
-use crate::source::Source;
+use crate::source::CheckoutInfo;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
@@ -42,8 +42,8 @@ pub(crate) fn for_this_machine() -> Result<PathBuf> {
 }
 
 /// Builds an image from the binaries and their license texts, and returns its digest.
-pub(crate) fn make(programs: &[Built], licenses: &str, path: &Path) -> Result<String> {
-    let source = Source::read()?;
+pub(crate) fn make(programs: &[ReleaseBinary], licenses: &str, path: &Path) -> Result<String> {
+    let source = CheckoutInfo::read()?;
     let mut image = ImageLayout::default();
     let mut manifests = Vec::new();
     for built in programs {
@@ -71,7 +71,7 @@ fn missing_tool() -> Option<String> {
 }
 
 /// Checks that skopeo and umoci unpack the same binaries that went into the image.
-fn check(image: &Path, programs: &[Built]) -> Result<()> {
+fn check(image: &Path, programs: &[ReleaseBinary]) -> Result<()> {
     let dir = tempfile::tempdir()?;
     for program in programs {
         let architecture = program.target.architecture;
@@ -118,7 +118,7 @@ fn add(
     image: &mut ImageLayout,
     architecture: &str,
     layer: &[u8],
-    source: &Source,
+    source: &CheckoutInfo,
 ) -> Result<Value> {
     let diff_id = digest(layer);
     let layer = image.blob(LAYER, gzip(layer)?);
@@ -180,7 +180,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn other_tools_find_the_program_of_each_architecture_in_the_image() {
+    fn image_is_reproducible_and_readable_by_other_tools() {
         if let Some(missing) = missing_tool() {
             test_support::requirement::skip(&missing);
             return;
@@ -189,7 +189,7 @@ mod tests {
         let programs = dist::TARGETS.map(|target| {
             let path = dir.path().join(target.architecture);
             std::fs::write(&path, target.architecture).unwrap();
-            Built { target, path }
+            ReleaseBinary { target, path }
         });
         let path = dir.path().join("image.oci.tar");
         make(&programs, "licences", &path).unwrap();

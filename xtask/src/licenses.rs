@@ -1,7 +1,7 @@
 //! Collects the license texts of all linked libraries from their sources into one file.
 
 use crate::dependencies::{Dependency, linked};
-use crate::dist::Built;
+use crate::dist::ReleaseBinary;
 use anyhow::Result;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -13,7 +13,7 @@ use xtask::command::output;
 const NAMES: [&str; 5] = ["license", "licence", "copying", "notice", "unlicense"];
 
 /// Returns the license texts of everything linked into these binaries.
-pub(crate) fn of(programs: &[Built]) -> Result<String> {
+pub(crate) fn of(programs: &[ReleaseBinary]) -> Result<String> {
     let mut all = BTreeSet::new();
     for built in programs {
         all.extend(linked(built.target.triple)?);

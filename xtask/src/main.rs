@@ -44,10 +44,10 @@ enum Command {
     Etcd,
     /// Run a real Kubernetes control plane on this machine
     #[command(disable_help_flag = true)]
-    Cluster(Passed),
+    Cluster(ForwardedArgs),
     /// Download or build the Kubernetes versions that the tests use
     #[command(disable_help_flag = true)]
-    Kubernetes(Passed),
+    Kubernetes(ForwardedArgs),
     /// Run the fuzz targets, which needs a nightly compiler
     Fuzz(fuzz::Args),
     /// Regenerate the Helm chart, the Kyverno exceptions and the reference pages
@@ -80,13 +80,13 @@ enum Command {
 
 /// For a program that is built only when it is needed.
 #[derive(clap::Args)]
-struct Passed {
+struct ForwardedArgs {
     /// See `--help` of the command
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     args: Vec<std::ffi::OsString>,
 }
 
-fn in_cluster_crate(name: &str, passed: &Passed) -> anyhow::Result<()> {
+fn in_cluster_crate(name: &str, passed: &ForwardedArgs) -> anyhow::Result<()> {
     let status = xtask::command::cargo()
         .args(["run", "--quiet", "--package", "xtask-cluster", "--", name])
         .args(&passed.args)
@@ -117,7 +117,7 @@ fn main() -> anyhow::Result<()> {
         Command::Fuzz(args) => fuzz::run(&args),
         Command::Generate => {
             generate_cli_reference()?;
-            in_cluster_crate("generate", &Passed { args: Vec::new() })
+            in_cluster_crate("generate", &ForwardedArgs { args: Vec::new() })
         }
         Command::Types => types::run(),
         Command::Upgrades => types::upgrades(),

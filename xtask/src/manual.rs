@@ -1,6 +1,6 @@
 //! Runs the built binary to generate its man pages and shell completions.
 
-use crate::dist::{self, Built};
+use crate::dist::{self, ReleaseBinary};
 use anyhow::{Context, Result};
 use std::process::Command;
 use xtask::command::output;
@@ -8,7 +8,7 @@ use xtask::command::output;
 /// A file's name and contents.
 pub(crate) type File = (String, Vec<u8>);
 
-pub(crate) fn pages(programs: &[Built]) -> Result<Vec<File>> {
+pub(crate) fn pages(programs: &[ReleaseBinary]) -> Result<Vec<File>> {
     let dir = tempfile::tempdir()?;
     output(program(programs)?.arg("man-pages").arg(dir.path()))?;
     let mut pages = Vec::new();
@@ -22,7 +22,7 @@ pub(crate) fn pages(programs: &[Built]) -> Result<Vec<File>> {
 }
 
 /// Returns the completion scripts under the file names that the shells expect.
-pub(crate) fn completions(programs: &[Built]) -> Result<Vec<File>> {
+pub(crate) fn completions(programs: &[ReleaseBinary]) -> Result<Vec<File>> {
     let script = |(shell, name): (&str, &str)| {
         let script = output(program(programs)?.args(["completions", shell]))?;
         Ok((name.to_string(), script.into_bytes()))
@@ -36,7 +36,7 @@ pub(crate) fn completions(programs: &[Built]) -> Result<Vec<File>> {
 }
 
 /// Returns a command for the binary that runs on this machine.
-pub(crate) fn program(programs: &[Built]) -> Result<Command> {
+pub(crate) fn program(programs: &[ReleaseBinary]) -> Result<Command> {
     let mut here = programs.iter().filter(|built| dist::runs_here(built));
     let built = here.next().context("no program for this machine")?;
     Ok(Command::new(&built.path))

@@ -8,8 +8,8 @@ mod package;
 mod rpm;
 
 use crate::archive::gzip;
-use crate::dist::{self, Built};
-use crate::source::Source;
+use crate::dist::{self, ReleaseBinary};
+use crate::source::CheckoutInfo;
 use crate::{licenses, manual};
 use anyhow::{Context, Result};
 use package::{Content, NAME, Package, PackedFile, Role, ZSH, from_sources};
@@ -24,7 +24,7 @@ pub(crate) fn run() -> Result<()> {
 }
 
 /// Writes both packages for each binary to `out`, and returns their paths.
-pub(crate) fn make(programs: &[Built], licenses: &str, out: &Path) -> Result<Vec<PathBuf>> {
+pub(crate) fn make(programs: &[ReleaseBinary], licenses: &str, out: &Path) -> Result<Vec<PathBuf>> {
     let texts = texts(programs)?;
     let mut made = Vec::new();
     for program in programs {
@@ -36,7 +36,7 @@ pub(crate) fn make(programs: &[Built], licenses: &str, out: &Path) -> Result<Vec
 
 fn pack(
     version: &str,
-    built: &Built,
+    built: &ReleaseBinary,
     texts: &[PackedFile],
     licenses: &str,
     out: &Path,
@@ -44,7 +44,7 @@ fn pack(
     let program = std::fs::read(&built.path).with_context(|| built.path.display().to_string())?;
     let program = Content::Program(program);
     let program = PackedFile::new("/usr/bin/etcd-lifeboat", Role::Usual, program);
-    let time: jiff::Timestamp = Source::read()?.time.parse()?;
+    let time: jiff::Timestamp = CheckoutInfo::read()?.time.parse()?;
     let package = Package {
         // In both formats `~` sorts first, so a release candidate precedes its release.
         version: &version.replace('-', "~"),
@@ -62,7 +62,7 @@ fn pack(
 }
 
 /// Returns all files except the binary. They are the same for every architecture.
-fn texts(programs: &[Built]) -> Result<Vec<PackedFile>> {
+fn texts(programs: &[ReleaseBinary]) -> Result<Vec<PackedFile>> {
     // `/usr/local` is reserved for manual installations.
     let unit = from_sources("deploy/systemd/etcd-lifeboat.service")?;
     let unit = unit.replace("/usr/local/bin/", "/usr/bin/");

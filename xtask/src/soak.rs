@@ -14,10 +14,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
-use test_support::etcd_binaries::{Binaries, VERSIONS, find};
-use test_support::etcd_client::Client;
-use test_support::etcd_server::{Options, Server};
-use test_support::faulty_disk::Filesystem;
+use test_support::etcd_binaries::{EtcdInstallation, VERSIONS, find};
+use test_support::etcd_client::BlockingEtcdClient;
+use test_support::etcd_server::{TestEtcd, TestEtcdOptions};
+use test_support::faulty_disk::FaultyDiskFormat;
 use xtask::etcd;
 
 #[derive(clap::Args)]
@@ -71,9 +71,9 @@ pub(crate) fn run(args: &Args) -> Result<()> {
         What::Kills { kills } => soak_kills(&binaries, &lifeboat()?, kills),
         What::File { runs, btrfs } => {
             let filesystem = if btrfs {
-                Filesystem::Btrfs
+                FaultyDiskFormat::Btrfs
             } else {
-                Filesystem::Xfs
+                FaultyDiskFormat::Xfs
             };
             soak_file::run(&binaries, &lifeboat()?, filesystem, runs)
         }
@@ -94,7 +94,7 @@ impl Writer {
     fn start(endpoint: &str) -> Writer {
         let (stop, acknowledged) = (Arc::new(AtomicBool::new(false)), Acknowledged::default());
         let (stopped, notes) = (stop.clone(), acknowledged.clone());
-        let client = Client::connect(endpoint);
+        let client = BlockingEtcdClient::connect(endpoint);
         let thread = std::thread::spawn(move || {
             for number in 0u64.. {
                 if stopped.load(Ordering::Relaxed) {
@@ -144,10 +144,10 @@ impl Drop for Writer {
 }
 
 /// A backup server process that is killed on drop.
-struct Agent(Child);
+struct SoakServer(Child);
 
-impl Agent {
-    fn start(lifeboat: &Path, endpoint: &str, repository: &Path, log: &Path) -> Result<Agent> {
+impl SoakServer {
+    fn start(lifeboat: &Path, endpoint: &str, repository: &Path, log: &Path) -> Result<SoakServer> {
         let log = std::fs::File::options()
             .create(true)
             .append(true)
@@ -175,7 +175,7 @@ impl Agent {
             .stderr(log)
             .spawn()
             .context("start setpriv (Debian package util-linux)")?;
-        Ok(Agent(child))
+        Ok(SoakServer(child))
     }
 
     fn resident_kib(&self) -> Option<u64> {
@@ -187,7 +187,7 @@ impl Agent {
     }
 }
 
-impl Drop for Agent {
+impl Drop for SoakServer {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -249,7 +249,7 @@ fn quarters(values: &[u64]) -> (u64, u64) {
 }
 
 struct Node {
-    agent: Agent,
+    agent: SoakServer,
     repository: PathBuf,
     log: PathBuf,
     seen: BTreeSet<String>,
@@ -257,9 +257,9 @@ struct Node {
     disk_kib: Vec<u64>,
 }
 
-fn soak_runs(binaries: &Binaries, lifeboat: &Path, runs: u64) -> Result<()> {
+fn soak_runs(binaries: &EtcdInstallation, lifeboat: &Path, runs: u64) -> Result<()> {
     let start = Instant::now();
-    let mut servers = Server::start_cluster(binaries, &Options::default(), 3);
+    let mut servers = TestEtcd::start_cluster(binaries, &TestEtcdOptions::default(), 3);
     let dir = TempDir::new()?;
     let writer = Writer::start(&servers.first().context("a member")?.endpoint);
     let mut nodes = Vec::new();
@@ -267,7 +267,7 @@ fn soak_runs(binaries: &Binaries, lifeboat: &Path, runs: u64) -> Result<()> {
         let repository = dir.path().join(format!("node-{number}"));
         let log = dir.path().join(format!("node-{number}.log"));
         nodes.push(Node {
-            agent: Agent::start(lifeboat, &server.endpoint, &repository, &log)?,
+            agent: SoakServer::start(lifeboat, &server.endpoint, &repository, &log)?,
             repository,
             log,
             seen: BTreeSet::new(),
@@ -377,16 +377,16 @@ fn holds_what_was_acknowledged(backup: &Path, writer: &Writer) -> Result<bool> {
     Ok(true)
 }
 
-fn disturb(server: &mut Server, binaries: &Binaries, dice: &mut Dice) -> &'static str {
+fn disturb(server: &mut TestEtcd, binaries: &EtcdInstallation, dice: &mut Dice) -> &'static str {
     match dice.below(4) {
         0 => {
             server.stop();
-            server.start_again(binaries);
+            server.restart(binaries);
             "restarts"
         }
         1 => {
             server.crash();
-            server.start_again(binaries);
+            server.restart(binaries);
             "crashes"
         }
         2 => {
@@ -417,9 +417,9 @@ fn reasons(log: &str) -> BTreeMap<String, u64> {
     reasons
 }
 
-fn soak_kills(binaries: &Binaries, lifeboat: &Path, kills: u64) -> Result<()> {
+fn soak_kills(binaries: &EtcdInstallation, lifeboat: &Path, kills: u64) -> Result<()> {
     let start = Instant::now();
-    let server = Server::start(binaries);
+    let server = TestEtcd::start(binaries);
     let dir = TempDir::new()?;
     let repository = dir.path().join("backups");
     let log = dir.path().join("log");
@@ -433,7 +433,7 @@ fn soak_kills(binaries: &Binaries, lifeboat: &Path, kills: u64) -> Result<()> {
     let (mut in_mid_run, mut while_removing, mut made) = (0u64, 0u64, 0u64);
     for kill in 0..kills {
         let before = backups(&repository);
-        let agent = Agent::start(lifeboat, &server.endpoint, &repository, &log)?;
+        let agent = SoakServer::start(lifeboat, &server.endpoint, &repository, &log)?;
         std::thread::sleep(Duration::from_millis(dice.below(1500)));
         drop(agent);
         let hidden: Vec<_> = std::fs::read_dir(&repository)
@@ -467,7 +467,7 @@ fn soak_kills(binaries: &Binaries, lifeboat: &Path, kills: u64) -> Result<()> {
         "{kills} kills in {} s: {in_mid_run} in a run, {while_removing} in a removal; {made} backups made, each whole after each kill, and none lost",
         start.elapsed().as_secs()
     );
-    let _agent = Agent::start(lifeboat, &server.endpoint, &repository, &log)?;
+    let _agent = SoakServer::start(lifeboat, &server.endpoint, &repository, &log)?;
     let deadline = Instant::now() + Duration::from_secs(30);
     loop {
         let left = std::fs::read_dir(&repository)?

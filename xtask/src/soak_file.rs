@@ -10,10 +10,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
-use test_support::etcd_binaries::Binaries;
-use test_support::etcd_client::Client;
-use test_support::etcd_server::{Options, Prepared, Server};
-use test_support::faulty_disk::{FaultyDisk, Filesystem};
+use test_support::etcd_binaries::EtcdInstallation;
+use test_support::etcd_client::BlockingEtcdClient;
+use test_support::etcd_server::{PreparedMember, TestEtcd, TestEtcdOptions};
+use test_support::faulty_disk::{FaultyDisk, FaultyDiskFormat};
 
 /// How many backups are retained to share pages with.
 const KEPT: usize = 4;
@@ -36,7 +36,7 @@ impl Load {
         let acknowledged = Arc::new(AtomicI64::new(0));
         let threads = (0..3u64).map(|worker| {
             let (stop, acknowledged) = (stop.clone(), acknowledged.clone());
-            let client = Client::connect(endpoint);
+            let client = BlockingEtcdClient::connect(endpoint);
             std::thread::spawn(move || {
                 for number in 0u64.. {
                     if stop.load(Ordering::Relaxed) {
@@ -75,18 +75,18 @@ impl Drop for Load {
 
 /// Takes `runs` backups from the file, and checks each one.
 pub(crate) fn run(
-    binaries: &Binaries,
+    binaries: &EtcdInstallation,
     lifeboat: &Path,
-    filesystem: Filesystem,
+    filesystem: FaultyDiskFormat,
     runs: u64,
 ) -> Result<()> {
     let start = Instant::now();
     let disk = FaultyDisk::mount(filesystem, 6000).context("a filesystem with reflinks")?;
-    let options = Options {
+    let options = TestEtcdOptions {
         disk: Some(disk.path().into()),
-        ..Options::default()
+        ..TestEtcdOptions::default()
     };
-    let mut server = Server::start_with(binaries, &options);
+    let mut server = TestEtcd::start_with(binaries, &options);
     let repository = disk.path().join("backups");
     let load = Load::start(&server.endpoint);
     // A smaller database would be streamed instead.
@@ -146,7 +146,7 @@ pub(crate) fn run(
 }
 
 /// Disrupts the member before a backup run, and returns what it did.
-fn disturb(server: &mut Server, binaries: &Binaries, number: u64) -> Vec<&'static str> {
+fn disturb(server: &mut TestEtcd, binaries: &EtcdInstallation, number: u64) -> Vec<&'static str> {
     let client = server.client();
     let mut done = Vec::new();
     if number.is_multiple_of(3) {
@@ -173,13 +173,13 @@ fn disturb(server: &mut Server, binaries: &Binaries, number: u64) -> Vec<&'stati
     }
     if number.is_multiple_of(40) {
         server.stop();
-        server.start_again(binaries);
+        server.restart(binaries);
         done.push("restart");
     }
     done
 }
 
-fn backup(lifeboat: &Path, server: &Server, repository: &Path) -> Result<Value> {
+fn backup(lifeboat: &Path, server: &TestEtcd, repository: &Path) -> Result<Value> {
     let output = Command::new(lifeboat)
         .args(["cluster-backup", "--source", "file", "--min-free", "1"])
         .args(["--output", "json", "--endpoints", &server.endpoint])
@@ -210,7 +210,7 @@ fn names(repository: &Path) -> Result<Vec<String>> {
 
 /// Checks that the member has the same hash at the backup's revision. Returns `false` if it has
 /// compacted that revision.
-fn compare(lifeboat: &Path, server: &Server, backup: &Path) -> Result<bool> {
+fn compare(lifeboat: &Path, server: &TestEtcd, backup: &Path) -> Result<bool> {
     let output = Command::new(lifeboat)
         .args(["verify", "--output", "json", "--against", &server.endpoint])
         .arg(backup)
@@ -226,13 +226,13 @@ fn compare(lifeboat: &Path, server: &Server, backup: &Path) -> Result<bool> {
 }
 
 /// Restores a backup, and starts a member from it.
-fn restore(lifeboat: &Path, binaries: &Binaries, disk: &Path, backup: &Path) -> Result<()> {
-    let options = Options {
+fn restore(lifeboat: &Path, binaries: &EtcdInstallation, disk: &Path, backup: &Path) -> Result<()> {
+    let options = TestEtcdOptions {
         disk: Some(disk.into()),
         data_dir: Some("restored"),
-        ..Options::default()
+        ..TestEtcdOptions::default()
     };
-    let member = Prepared::with(binaries, &options);
+    let member = PreparedMember::with(binaries, &options);
     let data_dir: PathBuf = member.data_dir();
     let output = Command::new(lifeboat)
         .arg("restore")
@@ -246,7 +246,7 @@ fn restore(lifeboat: &Path, binaries: &Binaries, disk: &Path, backup: &Path) -> 
         "{}",
         String::from_utf8_lossy(&output.stderr)
     );
-    for restored in Prepared::start(vec![member]) {
+    for restored in PreparedMember::start(vec![member]) {
         let found = restored.etcdctl_ok(&["get", "/registry/load/0/0", "--keys-only"]);
         ensure!(found.contains("/registry/load/0/0"), "{found}");
     }

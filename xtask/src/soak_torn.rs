@@ -6,8 +6,8 @@
 
 use crate::dice::Dice;
 use anyhow::{Context, Result, bail, ensure};
-use etcd_file::bolt::Bolt;
-use etcd_file::check::{Checked, Origin, check};
+use etcd_file::bolt::BoltFile;
+use etcd_file::check::{CheckReport, FileOrigin, check};
 use etcd_file::finding::{Finding, Severity};
 use etcd_file::mvcc::{KeyValue, RecordKey};
 use etcd_file::snapshot_file::TRAILER_BYTES;
@@ -17,9 +17,9 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
-use test_support::etcd_binaries::{Binaries, VERSIONS, find};
-use test_support::etcd_client::{Change, Client};
-use test_support::etcd_server::Server;
+use test_support::etcd_binaries::{EtcdInstallation, VERSIONS, find};
+use test_support::etcd_client::{BlockingEtcdClient, TxnOperation};
+use test_support::etcd_server::TestEtcd;
 
 const PAGE_BYTES: usize = 4096;
 const WRITERS: u64 = 3;
@@ -37,7 +37,7 @@ type Acknowledged = BTreeMap<i64, Vec<(Vec<u8>, Option<u64>)>>;
 
 /// Writes until it is stopped.
 fn write(endpoint: &str, writer: u64, stop: &AtomicBool) -> Acknowledged {
-    let client = Client::connect(endpoint);
+    let client = BlockingEtcdClient::connect(endpoint);
     let mut dice = Dice(writer);
     let mut exists = vec![false; KEYS_OF_EACH as usize];
     let mut acknowledged = Acknowledged::new();
@@ -70,9 +70,9 @@ fn write(endpoint: &str, writer: u64, stop: &AtomicBool) -> Acknowledged {
         let revision = client.transact(changes.iter().map(|(key, number)| match number {
             Some(number) => {
                 let value = value_of(*number, 8 * (10 + dice.below(100) as usize));
-                Change::Put(key.clone(), value, 0)
+                TxnOperation::Put(key.clone(), value, 0)
             }
-            None => Change::DeleteRange(key.clone(), Vec::new()),
+            None => TxnOperation::DeleteRange(key.clone(), Vec::new()),
         }));
         acknowledged.insert(revision, changes.into_iter().collect());
     }
@@ -149,7 +149,7 @@ impl Recording {
 }
 
 /// Compacts, defragments and ends leases until it is stopped. Leased keys are not compared.
-fn disturb(server: &Server, stop: &AtomicBool) {
+fn disturb(server: &TestEtcd, stop: &AtomicBool) {
     let client = server.client();
     for step in 1i64.. {
         std::thread::sleep(Duration::from_millis(500));
@@ -158,7 +158,7 @@ fn disturb(server: &Server, stop: &AtomicBool) {
         }
         client.grant_lease(step, 60);
         let key = |number| format!("{LEASED}{number}").into_bytes();
-        client.transact((0..3).map(|number| Change::Put(key(number), vec![1; 100], step)));
+        client.transact((0..3).map(|number| TxnOperation::Put(key(number), vec![1; 100], step)));
         if step % 2 == 0 {
             client.revoke_lease(step);
         }
@@ -172,7 +172,7 @@ fn disturb(server: &Server, stop: &AtomicBool) {
 }
 
 /// Takes snapshots until it is stopped, and returns their number. All checks must pass for each.
-fn take_snapshots(server: &Server, stop: &AtomicBool) -> Result<u64> {
+fn take_snapshots(server: &TestEtcd, stop: &AtomicBool) -> Result<u64> {
     for number in 0.. {
         if stop.load(Ordering::Relaxed) {
             return Ok(number);
@@ -181,9 +181,12 @@ fn take_snapshots(server: &Server, stop: &AtomicBool) -> Result<u64> {
         let mut file = std::fs::read(&path)?;
         std::fs::remove_file(path)?;
         file.truncate(file.len() - TRAILER_BYTES as usize);
-        let checked = check_file(&file, Origin::Snapshot)?;
+        let checked = check_file(&file, FileOrigin::Snapshot)?;
         let all = [&checked.structure, &checked.content, &checked.missing];
-        if let Some(error) = all.iter().find_map(|one| one.of(Severity::Error).next()) {
+        if let Some(error) = all
+            .iter()
+            .find_map(|one| one.with_severity(Severity::Error).next())
+        {
             bail!("a snapshot of a healthy member is refused: {error}");
         }
     }
@@ -197,8 +200,8 @@ struct Recorded {
 }
 
 /// Runs a member under load for `time`, and records its file.
-fn record(binaries: &Binaries, time: Duration) -> Result<Recorded> {
-    let server = Server::start(binaries);
+fn record(binaries: &EtcdInstallation, time: Duration) -> Result<Recorded> {
+    let server = TestEtcd::start(binaries);
     let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let writers: Vec<_> = (0..WRITERS)
@@ -255,7 +258,7 @@ fn expected(acknowledged: &Acknowledged) -> BTreeMap<i64, u64> {
 
 /// Returns a file's newest revision and the sum of its key digests, or `None` for a corrupt value.
 fn found(file: &dyn ReadAt) -> Result<Option<(i64, u64)>> {
-    let bolt = Bolt::open(file)?;
+    let bolt = BoltFile::open(file)?;
     let mut records = bolt.cursor(b"key")?.context("bucket key")?;
     let mut keys: HashMap<Vec<u8>, u64> = HashMap::new();
     let mut revision = 1;
@@ -266,9 +269,9 @@ fn found(file: &dyn ReadAt) -> Result<Option<(i64, u64)>> {
         let (mut key, mut value) = (Vec::new(), Vec::new());
         let (of_key, of_value) = (&content.key, &content.value);
         item.value
-            .pieces(of_key.start, of_key.end, |piece| key.extend(piece))?;
+            .for_each_chunk(of_key.start, of_key.end, |piece| key.extend(piece))?;
         item.value
-            .pieces(of_value.start, of_value.end, |piece| value.extend(piece))?;
+            .for_each_chunk(of_value.start, of_value.end, |piece| value.extend(piece))?;
         if key.starts_with(LEASED.as_bytes()) {
             continue;
         }
@@ -289,7 +292,7 @@ fn found(file: &dyn ReadAt) -> Result<Option<(i64, u64)>> {
     Ok(Some((revision, sum)))
 }
 
-fn check_file(file: &dyn ReadAt, origin: Origin) -> Result<Checked> {
+fn check_file(file: &dyn ReadAt, origin: FileOrigin) -> Result<CheckReport> {
     let scratch = || -> std::io::Result<Box<dyn Scratch>> { Ok(Box::new(Vec::<u8>::new())) };
     Ok(check(file, origin, &scratch, &mut |_| {
         ControlFlow::Continue(())
@@ -297,8 +300,8 @@ fn check_file(file: &dyn ReadAt, origin: Origin) -> Result<Checked> {
 }
 
 /// Returns each check, in order, with whether the file passes it.
-fn results(checked: &Checked) -> [(&'static str, bool); 4] {
-    let mut errors = checked.structure.of(Severity::Error);
+fn results(checked: &CheckReport) -> [(&'static str, bool); 4] {
+    let mut errors = checked.structure.with_severity(Severity::Error);
     let is_first_key = |error: &Finding| {
         error
             .problem
@@ -350,7 +353,7 @@ pub(crate) fn run(copies: u64, seconds: u64) -> Result<()> {
             if made.is_multiple_of(100) {
                 eprint!("\r{made} of {copies} copies ");
             }
-            let checked = check_file(&copy, Origin::Database)?;
+            let checked = check_file(&copy, FileOrigin::Database)?;
             let results = results(&checked);
             if !results.first().is_some_and(|(_, passes)| *passes) {
                 continue;

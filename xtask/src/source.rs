@@ -4,7 +4,7 @@ use anyhow::{Context, Result};
 use std::process::Command;
 use xtask::command::{output, root};
 
-pub(crate) struct Source {
+pub(crate) struct CheckoutInfo {
     pub(crate) commit: String,
     /// The commit time in RFC 3339, which is the only timestamp in a release.
     pub(crate) time: String,
@@ -12,12 +12,12 @@ pub(crate) struct Source {
     pub(crate) changes: String,
 }
 
-impl Source {
-    pub(crate) fn read() -> Result<Source> {
+impl CheckoutInfo {
+    pub(crate) fn read() -> Result<CheckoutInfo> {
         let git = |args: &[&str]| output(Command::new("git").args(args).current_dir(root()));
         let seconds = git(&["log", "-1", "--format=%ct"])?;
         let time = jiff::Timestamp::from_second(seconds.trim().parse()?);
-        Ok(Source {
+        Ok(CheckoutInfo {
             commit: git(&["rev-parse", "HEAD"])?.trim().to_string(),
             time: time.context("the time of the commit")?.to_string(),
             changes: git(&["status", "--short"])?,

@@ -5,7 +5,7 @@ use anyhow::{Context, Result, bail};
 use std::io::Write;
 use std::process::Command;
 use std::time::Instant;
-use test_support::etcd_binaries::{USUAL_VERSION, VERSIONS, Version};
+use test_support::etcd_binaries::{ETCD_VERSION_ENV, EtcdMinorVersion, VERSIONS};
 use test_support::requirement::{IMAGE, SKIPS_FILE};
 use test_support::store_programs::OTHER_STORE;
 use xtask::command::{cargo, root, run as run_command, target_dir};
@@ -130,7 +130,7 @@ fn all(runner: &Runner, skips: &tempfile::NamedTempFile) -> Result<()> {
     // The main job once more beside each other version.
     for version in VERSIONS
         .into_iter()
-        .filter(|version| *version != Version(3, 6))
+        .filter(|version| *version != EtcdMinorVersion(3, 6))
     {
         println!("beside etcd {version}:");
         let mut tests = runner.tests(&["-p", "lifeboat", "--test", "node", "--"]);
@@ -139,7 +139,7 @@ fn all(runner: &Runner, skips: &tempfile::NamedTempFile) -> Result<()> {
             "backup::on_demand::",
             "backup::crashes::",
         ]);
-        tests.env(USUAL_VERSION, version.to_string());
+        tests.env(ETCD_VERSION_ENV, version.to_string());
         run_tests(tests, skips)?;
     }
     beside_other_stores(runner, skips)?;

@@ -1,20 +1,20 @@
 //! Writes the control-plane archive and reads it back. A failure here does not fail the backup.
 
-use super::error::{RunError, write_error};
+use super::error::{BackupRunError, write_error};
 use super::read_back;
 use super::space_guard::SpaceGuard;
 use disk::durable_file;
-use disk::durable_file::SYNCED_EVERY_BYTES;
-use disk::progress::{SharedMonitor, Silent};
+use disk::durable_file::SYNC_INTERVAL_BYTES;
+use disk::progress::{NoopMonitor, SharedMonitor};
 use host::control_plane_archive;
 use repository::directory::block_hashes;
-use repository::verify::digest::Hashed;
+use repository::verify::digest::HashingWriter;
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 #[derive(Default)]
-pub(crate) struct ArchiveFile {
+pub(crate) struct ArchiveOutcome {
     pub(crate) warnings: Vec<String>,
     pub(crate) lacks: Vec<String>,
     /// The SHA-256 and size of the archive, or `None` if it could not be written.
@@ -22,13 +22,13 @@ pub(crate) struct ArchiveFile {
 }
 
 /// Archives the control-plane files. On failure, `lacks` says what is missing.
-pub(crate) fn archive(
+pub(crate) fn archive_control_plane(
     root: &Path,
     dirs: &[PathBuf],
     path: &Path,
     space: &SpaceGuard,
     monitor: &SharedMonitor,
-) -> Result<ArchiveFile, RunError> {
+) -> Result<ArchiveOutcome, BackupRunError> {
     let mut stopped = false;
     let mut go_on = || {
         stopped |= monitor.advance(0).is_break();
@@ -39,7 +39,7 @@ pub(crate) fn archive(
     };
     let written = write_archive(root, dirs, path, &mut go_on);
     if stopped {
-        return Err(RunError::Stopped);
+        return Err(BackupRunError::Stopped);
     }
     match written {
         Ok(written) => Ok(written),
@@ -51,9 +51,9 @@ pub(crate) fn archive(
                 }
                 _ => {}
             }
-            Ok(ArchiveFile {
+            Ok(ArchiveOutcome {
                 lacks: vec![format!("no files were archived: {error}")],
-                ..ArchiveFile::default()
+                ..ArchiveOutcome::default()
             })
         }
     }
@@ -64,30 +64,33 @@ fn write_archive(
     dirs: &[PathBuf],
     path: &Path,
     go_on: &mut dyn FnMut() -> io::Result<()>,
-) -> io::Result<ArchiveFile> {
-    let file = SyncedInPieces {
+) -> io::Result<ArchiveOutcome> {
+    let file = PeriodicSyncWriter {
         file: durable_file::create(path)?,
         unsynced_bytes: 0,
     };
-    let mut out = Hashed::new(file);
-    let mut hashes = block_hashes::Hasher::default();
+    let mut out = HashingWriter::new(file);
+    let mut hashes = block_hashes::BlockHasher::default();
     let archived = {
-        let mut both = Both(&mut out, &mut hashes);
-        control_plane_archive::archive(root, dirs, &mut both, go_on)?
+        let mut both = BlockHashingWriter(&mut out, &mut hashes);
+        control_plane_archive::create_archive(root, dirs, &mut both, go_on)?
     };
     durable_file::sync(&out.out.file)?;
-    let read = read_back::compare(path, &hashes.finish(), &Silent);
+    let read = read_back::compare(path, &hashes.finish(), &NoopMonitor);
     read.map_err(io::Error::other)?;
-    Ok(ArchiveFile {
+    Ok(ArchiveOutcome {
         warnings: archived.warnings,
         lacks: archived.lacks,
         file: Some((out.hex(), out.bytes)),
     })
 }
 
-struct Both<'b>(&'b mut Hashed<SyncedInPieces>, &'b mut block_hashes::Hasher);
+struct BlockHashingWriter<'b>(
+    &'b mut HashingWriter<PeriodicSyncWriter>,
+    &'b mut block_hashes::BlockHasher,
+);
 
-impl Write for Both<'_> {
+impl Write for BlockHashingWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let written = self.0.write(bytes)?;
         self.1.update(bytes.get(..written).unwrap_or_default());
@@ -100,16 +103,16 @@ impl Write for Both<'_> {
 }
 
 /// A file that is synced every few MiB while it is written.
-struct SyncedInPieces {
+struct PeriodicSyncWriter {
     file: File,
     unsynced_bytes: u64,
 }
 
-impl Write for SyncedInPieces {
+impl Write for PeriodicSyncWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         durable_file::append(&mut self.file, bytes)?;
         self.unsynced_bytes += bytes.len() as u64;
-        if self.unsynced_bytes >= SYNCED_EVERY_BYTES {
+        if self.unsynced_bytes >= SYNC_INTERVAL_BYTES {
             self.unsynced_bytes = 0;
             durable_file::sync_data(&self.file)?;
         }

@@ -1,45 +1,45 @@
 //! Selects the earlier backup with which a new snapshot shares its unchanged pages.
 
-use super::events::RunEvent;
-use disk::direct_read::BTRFS;
-use disk::regular_file::LocalFile;
-use etcd_client::Status;
+use super::events::BackupRunEvent;
+use disk::direct_read::BTRFS_SUPER_MAGIC;
+use disk::regular_file::RegularFile;
+use etcd_client::MemberStatus;
 use policy::metadata::Level;
 use repository::directory::disk_use;
-use repository::directory::{Backup, Repository, RepositoryError};
+use repository::directory::{Repository, RepositoryError, StoredBackup};
 use std::io;
 use std::path::Path;
 
 /// The minimum average extent size of a base. Each changed page adds extents, and cloning costs
 /// about 20 µs per extent, so a more fragmented base is replaced by a full backup. A change rate of
 /// 1% of pages per backup stays within this limit.
-const BYTES_PER_PIECE: u64 = 8 << 10;
+const MIN_BYTES_PER_EXTENT: u64 = 8 << 10;
 /// Cloning a file with this many extents takes five seconds.
-const MAX_PIECES: usize = 262_144;
+const MAX_EXTENTS: usize = 262_144;
 /// This many extents are harmless at any file size.
-const FEW_PIECES: usize = 4096;
+const MIN_EXTENT_LIMIT: usize = 4096;
 const XFS: i64 = 0x5846_5342;
 
 /// A verified backup of the same member. Its block hashes are intact, and its pages are compared
 /// with the new data on disk before they are shared.
-pub(crate) struct Base {
-    pub(crate) snapshot: LocalFile,
-    backup: Backup,
+pub(crate) struct BaseSnapshot {
+    pub(crate) snapshot: RegularFile,
+    backup: StoredBackup,
 }
 
-impl Base {
+impl BaseSnapshot {
     /// Finds the newest readable, verified backup of this member, if the filesystem can share
     /// pages. Backups from before a restore are never used, because the cluster ID differs or the
     /// Raft index restarts. Nothing is therefore shared with etcd's live database.
     ///
     /// `has_room` tells whether a full snapshot fits. If not, even a fragmented base is used.
-    pub(crate) fn of(
+    pub(crate) fn find(
         repository: &Repository,
-        status: &Status,
+        status: &MemberStatus,
         has_room: bool,
-        on_event: &dyn Fn(RunEvent),
-    ) -> Result<Option<Base>, RepositoryError> {
-        if !can_share(repository.root()) {
+        on_event: &dyn Fn(BackupRunEvent),
+    ) -> Result<Option<BaseSnapshot>, RepositoryError> {
+        if !may_support_reflinks(repository.root()) {
             return Ok(None);
         }
         let cluster_id = format!("{:x}", status.cluster_id);
@@ -58,13 +58,13 @@ impl Base {
                 return Ok(None);
             }
             let name = backup.name();
-            match Base::open(backup) {
-                Ok(base) if has_room && base.is_in_many_pieces() => {
-                    on_event(RunEvent::ManyPieces(name.into()));
+            match BaseSnapshot::open(backup) {
+                Ok(base) if has_room && base.is_too_fragmented() => {
+                    on_event(BackupRunEvent::ManyPieces(name.into()));
                     return Ok(None);
                 }
                 Ok(base) => return Ok(Some(base)),
-                Err(problem) => on_event(RunEvent::UnreadableBase {
+                Err(problem) => on_event(BackupRunEvent::UnreadableBase {
                     name: name.into(),
                     problem: problem.to_string(),
                 }),
@@ -73,20 +73,22 @@ impl Base {
         Ok(None)
     }
 
-    fn open(backup: &Backup) -> io::Result<Base> {
-        let snapshot = LocalFile::open(&backup.snapshot()).map_err(io::Error::other)?;
+    fn open(backup: &StoredBackup) -> io::Result<BaseSnapshot> {
+        let snapshot = RegularFile::open(&backup.snapshot()).map_err(io::Error::other)?;
         // Validate the hashes but do not keep them: they take megabytes for a large database.
         backup.block_hashes().map_err(io::Error::other)?;
-        Ok(Base {
+        Ok(BaseSnapshot {
             snapshot,
             backup: backup.clone(),
         })
     }
 
-    fn is_in_many_pieces(&self) -> bool {
-        let most = usize::try_from(self.snapshot.size_bytes() / BYTES_PER_PIECE);
-        let most = most.map_or(MAX_PIECES, |most| most.clamp(FEW_PIECES, MAX_PIECES));
-        disk_use::has_more_pieces_than(&self.snapshot, most)
+    fn is_too_fragmented(&self) -> bool {
+        let most = usize::try_from(self.snapshot.size_bytes() / MIN_BYTES_PER_EXTENT);
+        let most = most.map_or(MAX_EXTENTS, |most| {
+            most.clamp(MIN_EXTENT_LIMIT, MAX_EXTENTS)
+        });
+        disk_use::has_more_extents_than(&self.snapshot, most)
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -100,7 +102,7 @@ impl Base {
 }
 
 /// Returns whether the filesystem type supports reflinks. XFS may be formatted without them.
-pub(super) fn can_share(dir: &Path) -> bool {
+pub(super) fn may_support_reflinks(dir: &Path) -> bool {
     let found = rustix::fs::statfs(dir).map(|found| found.f_type);
-    found.is_ok_and(|found| [BTRFS, XFS].contains(&found))
+    found.is_ok_and(|found| [BTRFS_SUPER_MAGIC, XFS].contains(&found))
 }

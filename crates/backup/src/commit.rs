@@ -1,27 +1,27 @@
 //! Completes a verified snapshot with its block hashes, its archive and, last, its metadata.
 
-use super::archive::archive;
-use super::error::{RunError, write_error};
-use super::settings::RunSettings;
-use super::source::Taken;
+use super::archive::archive_control_plane;
+use super::error::{BackupRunError, write_error};
+use super::settings::BackupRunSettings;
+use super::source::CapturedSnapshot;
 use super::space_guard::SpaceGuard;
-use crate::timings::Steps;
-use disk::Disk;
+use crate::timings::StepTimings;
+use disk::DiskWatchdog;
 use disk::durable_file;
 use disk::progress::SharedMonitor;
-use etcd_client::{Peer, Status};
-use etcd_file::mvcc::Summary;
+use etcd_client::{MemberListEntry, MemberStatus};
+use etcd_file::mvcc::ContentSummary;
 use jiff::Timestamp;
-use kubernetes_objects::{created_at, uid_of};
+use kubernetes_objects::{created_at, object_uid};
 use policy::metadata;
 use policy::metadata::{
-    ClusterMember, ClusterRecord, Level, MemberRecord, ReadBack, Record, SnapshotSource,
-    SpaceRecord,
+    BackupMetadata, ClusterMember, ClusterMetadata, Level, MemberMetadata, QuotaUsage, ReadBack,
+    SnapshotSource,
 };
-use repository::directory::Staging;
+use repository::directory::StagingDir;
 use repository::directory::block_hashes;
-use repository::directory::names::{RECORD_FILE, archive_file, snapshot_file};
-use repository::verify::snapshot_facts::snapshot_record;
+use repository::directory::names::{METADATA_FILE, archive_file, snapshot_file};
+use repository::verify::snapshot_facts::snapshot_metadata;
 use ring::digest::{SHA256, digest};
 use std::collections::BTreeMap;
 use std::io;
@@ -29,11 +29,11 @@ use std::path::{Path, PathBuf};
 use text::hex::hex;
 
 /// The size limit that readers apply to the metadata file.
-const MAX_RECORD_BYTES: u64 = repository::directory::backup::MAX_RECORD_BYTES;
+const MAX_METADATA_BYTES: u64 = repository::directory::backup::MAX_METADATA_BYTES;
 
 /// The file paths of a backup in progress. They are owned so that they can move to other threads.
 #[derive(Clone)]
-pub(crate) struct Files {
+pub(crate) struct StagingPaths {
     pub(crate) snapshot: PathBuf,
     snapshot_name: String,
     archive: PathBuf,
@@ -42,22 +42,22 @@ pub(crate) struct Files {
     record: PathBuf,
 }
 
-impl Files {
-    pub(crate) fn of(staging: &Staging) -> Files {
+impl StagingPaths {
+    pub(crate) fn new(staging: &StagingDir) -> StagingPaths {
         let snapshot_name = snapshot_file(staging.name());
         let archive_name = archive_file(staging.name());
-        Files {
+        StagingPaths {
             snapshot: staging.path(&snapshot_name),
             archive: staging.path(&archive_name),
             snapshot_name,
             archive_name,
             blocks: staging.path(block_hashes::FILE),
-            record: staging.path(RECORD_FILE),
+            record: staging.path(METADATA_FILE),
         }
     }
 
     /// Removes the snapshot of a failed attempt.
-    pub(crate) async fn clear(&self, disk: &Disk) -> Result<(), RunError> {
+    pub(crate) async fn remove_snapshot(&self, disk: &DiskWatchdog) -> Result<(), BackupRunError> {
         let path = self.snapshot.clone();
         let clearing = move || match durable_file::remove_file(&path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(write_error(&path)(error)),
@@ -68,16 +68,16 @@ impl Files {
 }
 
 /// A snapshot with its verification results.
-pub(crate) struct Proven {
+pub(crate) struct VerifiedSnapshot {
     pub(crate) sequence: u64,
     pub(crate) source: SnapshotSource,
     pub(crate) source_reason: String,
-    pub(crate) status: Status,
-    pub(crate) peers: Vec<Peer>,
+    pub(crate) status: MemberStatus,
+    pub(crate) peers: Vec<MemberListEntry>,
     pub(crate) linearized: bool,
     pub(crate) started_at: Timestamp,
-    pub(crate) taken: Taken,
-    pub(crate) summary: Summary,
+    pub(crate) taken: CapturedSnapshot,
+    pub(crate) summary: ContentSummary,
     pub(crate) read_back: ReadBack,
     pub(crate) verified: Vec<Level>,
     /// A description of the missing records. If set, the snapshot does not count as verified.
@@ -86,19 +86,19 @@ pub(crate) struct Proven {
     pub(crate) not_restorable: Option<String>,
     pub(crate) compared_at: Option<Timestamp>,
     pub(crate) warnings: Vec<String>,
-    pub(crate) took: Steps,
+    pub(crate) took: StepTimings,
 }
 
 /// Writes the block hashes and the archive, and returns the backup's metadata.
-pub(crate) fn write_other_files(
-    settings: &RunSettings,
-    files: &Files,
+pub(crate) fn write_hashes_and_archive(
+    settings: &BackupRunSettings,
+    files: &StagingPaths,
     space: &SpaceGuard,
-    proven: Proven,
+    proven: VerifiedSnapshot,
     now: fn() -> Timestamp,
     monitor: &SharedMonitor,
-) -> Result<Record, RunError> {
-    let Proven {
+) -> Result<BackupMetadata, BackupRunError> {
+    let VerifiedSnapshot {
         status,
         peers,
         taken,
@@ -118,7 +118,7 @@ pub(crate) fn write_other_files(
     written_bytes += written.blocks.len() as u64;
     let mut archive_missing = settings.archive_missing.clone();
     if let Some((root, dirs)) = &settings.resources {
-        let archived = archive(root, dirs, &files.archive, space, monitor)?;
+        let archived = archive_control_plane(root, dirs, &files.archive, space, monitor)?;
         warnings.extend(archived.warnings);
         archive_missing.extend(archived.lacks);
         if let Some((digest, bytes)) = archived.file {
@@ -128,9 +128,9 @@ pub(crate) fn write_other_files(
         took.end("resources");
     }
     if monitor.advance(0).is_break() {
-        return Err(RunError::Stopped);
+        return Err(BackupRunError::Stopped);
     }
-    Ok(Record {
+    Ok(BackupMetadata {
         is_brought: false,
         seen_revision: None,
         version: metadata::VERSION,
@@ -144,15 +144,15 @@ pub(crate) fn write_other_files(
         platform: settings.platform.clone(),
         etcd: settings.etcd.clone(),
         not_backed_up: settings.not_backed_up.clone(),
-        member: member_record(&status, &peers),
-        cluster: summary.noticed.values().find_map(cluster_record),
+        member: member_metadata(&status, &peers),
+        cluster: summary.noticed.values().find_map(cluster_metadata),
         // Set when the backup is published.
         life: None,
         repository_id: None,
         members: peers.iter().map(cluster_member).collect(),
         linearized: proven.linearized,
-        snapshot: snapshot_record(&summary, taken.data_bytes, written.file_bytes),
-        space: Some(SpaceRecord {
+        snapshot: snapshot_metadata(&summary, taken.data_bytes, written.file_bytes),
+        space: Some(QuotaUsage {
             full: summary.is_out_of_space,
             defragmented_bytes: summary.in_use_bytes,
             // Set when the members have answered.
@@ -181,14 +181,17 @@ pub(crate) fn write_other_files(
 }
 
 /// Writes the metadata, which completes the backup.
-pub(crate) fn write_record(files: &Files, record: &Record) -> Result<(), RunError> {
+pub(crate) fn write_backup_metadata(
+    files: &StagingPaths,
+    record: &BackupMetadata,
+) -> Result<(), BackupRunError> {
     let path: &Path = &files.record;
     let json = record
         .to_json()
         .map_err(|error| write_error(path)(io::Error::other(error)))?;
-    if json.len() as u64 > MAX_RECORD_BYTES {
+    if json.len() as u64 > MAX_METADATA_BYTES {
         let problem = format!(
-            "the backup metadata is too large: {} bytes (limit {MAX_RECORD_BYTES})",
+            "the backup metadata is too large: {} bytes (limit {MAX_METADATA_BYTES})",
             json.len()
         );
         return Err(write_error(path)(io::Error::other(problem)));
@@ -196,12 +199,12 @@ pub(crate) fn write_record(files: &Files, record: &Record) -> Result<(), RunErro
     durable_file::write(path, &json).map_err(write_error(path))
 }
 
-fn member_record(status: &Status, peers: &[Peer]) -> MemberRecord {
+fn member_metadata(status: &MemberStatus, peers: &[MemberListEntry]) -> MemberMetadata {
     let name = peers
         .iter()
         .find(|peer| peer.id == status.member_id)
         .map(|peer| peer.name.clone());
-    MemberRecord {
+    MemberMetadata {
         id: format!("{:x}", status.member_id),
         name: name.unwrap_or_default(),
         cluster_id: format!("{:x}", status.cluster_id),
@@ -211,14 +214,14 @@ fn member_record(status: &Status, peers: &[Peer]) -> MemberRecord {
 }
 
 /// Extracts the cluster identity from the kube-system namespace. Returns `None` if it is encrypted.
-fn cluster_record(namespace: &[u8]) -> Option<ClusterRecord> {
-    Some(ClusterRecord {
-        uid: uid_of(namespace)?,
+fn cluster_metadata(namespace: &[u8]) -> Option<ClusterMetadata> {
+    Some(ClusterMetadata {
+        uid: object_uid(namespace)?,
         created_at: created_at(namespace),
     })
 }
 
-fn cluster_member(peer: &Peer) -> ClusterMember {
+fn cluster_member(peer: &MemberListEntry) -> ClusterMember {
     ClusterMember {
         id: format!("{:x}", peer.id),
         name: peer.name.clone(),

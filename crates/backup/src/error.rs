@@ -1,10 +1,10 @@
 //! Defines the errors of a backup run.
 
-use disk::DiskHangs;
+use disk::DiskHangError;
 use etcd_client::MemberError;
-use etcd_file::Failure;
+use etcd_file::FileAccessError;
 use policy::failure_reason::Reason;
-use policy::metadata::Record;
+use policy::metadata::BackupMetadata;
 use repository::directory::RepositoryError;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ use text::size::mib;
 
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub enum RunError {
+pub enum BackupRunError {
     #[error(transparent)]
     Member(#[from] MemberError),
     #[error(transparent)]
@@ -101,11 +101,11 @@ pub enum RunError {
         places: String,
     },
     #[error(transparent)]
-    DiskHangs(#[from] DiskHangs),
+    DiskHangs(#[from] DiskHangError),
     #[error("cannot write or read back {path}: {source}")]
     Write { path: PathBuf, source: io::Error },
     #[error("cannot verify the snapshot: {0}")]
-    Check(#[from] Failure),
+    Check(#[from] FileAccessError),
     #[error(
         "the snapshot does not match the member's data at revision {revision}: HashKV is \
          {found:08x} for the snapshot and {expected:08x} for the member. The snapshot was \
@@ -127,27 +127,27 @@ pub enum RunError {
     Bug,
 }
 
-impl RunError {
+impl BackupRunError {
     /// Returns the error for a backup that was published but is incomplete or not restorable.
-    pub(super) fn of_flawed(path: &Path, record: &Record) -> Option<Self> {
+    pub(super) fn for_flawed_backup(path: &Path, record: &BackupMetadata) -> Option<Self> {
         let name = path.file_name().unwrap_or_default();
         let name = name.to_string_lossy().into_owned();
         match (record.incomplete.clone(), record.not_restorable.clone()) {
-            (Some(missing), _) => Some(RunError::Incomplete { name, missing }),
-            (None, reason) => reason.map(|reason| RunError::NotRestorable { name, reason }),
+            (Some(missing), _) => Some(BackupRunError::Incomplete { name, missing }),
+            (None, reason) => reason.map(|reason| BackupRunError::NotRestorable { name, reason }),
         }
     }
 
     /// Returns whether an immediate retry would fail the same way and only add load on the member.
     #[must_use]
-    pub fn waits_for_the_next_run(&self) -> bool {
+    pub fn should_skip_retry(&self) -> bool {
         // The run has already retried an incomplete snapshot.
         matches!(
             self,
-            RunError::Damaged { .. }
-                | RunError::Differs { .. }
-                | RunError::Incomplete { .. }
-                | RunError::NotRestorable { .. }
+            BackupRunError::Damaged { .. }
+                | BackupRunError::Differs { .. }
+                | BackupRunError::Incomplete { .. }
+                | BackupRunError::NotRestorable { .. }
         )
     }
 
@@ -155,37 +155,37 @@ impl RunError {
     #[must_use]
     pub fn reason(&self) -> Reason {
         match self {
-            RunError::Member(_) | RunError::Defragmentation => Reason::Member,
-            RunError::Repository(error) if error.is_disk_full() => Reason::InsufficientSpace,
-            RunError::Repository(RepositoryError::Locked { .. }) => Reason::Locked,
-            RunError::Repository(_) => Reason::Repository,
-            RunError::Learner { .. } => Reason::Learner,
-            RunError::Cut { .. } | RunError::TooSlow { .. } | RunError::Trailer { .. } => {
-                Reason::Stream
-            }
-            RunError::UnusableFile { .. } => Reason::File,
-            RunError::Damaged { .. } | RunError::Differs { .. } | RunError::Incomplete { .. } => {
-                Reason::Damaged
-            }
-            RunError::NotRestorable { .. } => Reason::NotRestorable,
-            RunError::Behind { .. } => Reason::Behind,
-            RunError::InsufficientSpace { .. } | RunError::SpaceAwaited { .. } => {
+            BackupRunError::Member(_) | BackupRunError::Defragmentation => Reason::Member,
+            BackupRunError::Repository(error) if error.is_disk_full() => Reason::InsufficientSpace,
+            BackupRunError::Repository(RepositoryError::Locked { .. }) => Reason::Locked,
+            BackupRunError::Repository(_) => Reason::Repository,
+            BackupRunError::Learner { .. } => Reason::Learner,
+            BackupRunError::Cut { .. }
+            | BackupRunError::TooSlow { .. }
+            | BackupRunError::Trailer { .. } => Reason::Stream,
+            BackupRunError::UnusableFile { .. } => Reason::File,
+            BackupRunError::Damaged { .. }
+            | BackupRunError::Differs { .. }
+            | BackupRunError::Incomplete { .. } => Reason::Damaged,
+            BackupRunError::NotRestorable { .. } => Reason::NotRestorable,
+            BackupRunError::Behind { .. } => Reason::Behind,
+            BackupRunError::InsufficientSpace { .. } | BackupRunError::SpaceAwaited { .. } => {
                 Reason::InsufficientSpace
             }
-            RunError::DiskCorruption { .. } => Reason::DiskCorruption,
-            RunError::DiskHangs(_) => Reason::DiskHangs,
-            RunError::Write { source, .. } if source.kind() == io::ErrorKind::StorageFull => {
+            BackupRunError::DiskCorruption { .. } => Reason::DiskCorruption,
+            BackupRunError::DiskHangs(_) => Reason::DiskHangs,
+            BackupRunError::Write { source, .. } if source.kind() == io::ErrorKind::StorageFull => {
                 Reason::InsufficientSpace
             }
-            RunError::Write { .. } => Reason::Write,
-            RunError::Check(_) | RunError::Bug => Reason::Check,
-            RunError::Stopped => Reason::Stopped,
+            BackupRunError::Write { .. } => Reason::Write,
+            BackupRunError::Check(_) | BackupRunError::Bug => Reason::Check,
+            BackupRunError::Stopped => Reason::Stopped,
         }
     }
 }
 
-pub(crate) fn write_error(path: &Path) -> impl FnOnce(io::Error) -> RunError {
-    move |source| RunError::Write {
+pub(crate) fn write_error(path: &Path) -> impl FnOnce(io::Error) -> BackupRunError {
+    move |source| BackupRunError::Write {
         path: path.into(),
         source,
     }

@@ -43,7 +43,7 @@ mod timings;
 mod v2_data;
 mod verify;
 
-pub use error::RunError;
-pub use events::RunEvent;
-pub use runner::{Finished, Runner};
-pub use settings::RunSettings;
+pub use error::BackupRunError;
+pub use events::BackupRunEvent;
+pub use runner::{BackupRunner, PublishedBackup};
+pub use settings::BackupRunSettings;

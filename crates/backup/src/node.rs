@@ -1,10 +1,10 @@
 //! Discovers the etcd instances on this node and derives the settings for backing them up.
 
-use crate::settings::RunSettings;
-use etcd_client::Connection;
-use host::addresses::is_here;
+use crate::settings::BackupRunSettings;
+use etcd_client::ConnectionConfig;
+use host::addresses::is_local_endpoint;
 use host::host_root::HostRoot;
-use platform::{FoundEtcd, Platform, PlatformError};
+use platform::{LocatedEtcd, Platform, PlatformError};
 use policy::failure_reason::Reason;
 use policy::metadata::{SnapshotSource, Trigger};
 use std::fmt;
@@ -12,11 +12,11 @@ use std::path::PathBuf;
 use text::shell::ShellCommand;
 
 /// The backup settings for each etcd instance on a node.
-pub struct NodeRuns {
+pub struct NodeBackupSettings {
     /// The primary etcd instance of the Kubernetes cluster.
-    pub main: RunSettings,
+    pub main: BackupRunSettings,
     /// Additional instances, each of which stores a subset of the objects.
-    pub others: Vec<RunSettings>,
+    pub others: Vec<BackupRunSettings>,
     /// Whether the default endpoint is used because no flag or file specifies one.
     pub is_guessed: bool,
 }
@@ -27,7 +27,7 @@ pub struct NodeOptions {
     /// Comma-separated endpoints, of which the local one is used.
     pub endpoints: Option<String>,
     /// The credentials for etcd. Its endpoint is ignored.
-    pub connection: Connection,
+    pub connection: ConnectionConfig,
     /// The path at which the node's root filesystem is mounted.
     pub host_root: PathBuf,
     /// The directory of control-plane files to archive.
@@ -44,7 +44,7 @@ pub struct NodeOptions {
 
 /// The reason why this node cannot be backed up.
 #[derive(Debug)]
-pub struct NodeProblem {
+pub struct NodeDiscoveryError {
     text: String,
     /// The message to use where the context already says that the node has no etcd.
     pub short: String,
@@ -52,17 +52,17 @@ pub struct NodeProblem {
     pub reason: Reason,
 }
 
-impl fmt::Display for NodeProblem {
+impl fmt::Display for NodeDiscoveryError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.text)
     }
 }
 
-impl std::error::Error for NodeProblem {}
+impl std::error::Error for NodeDiscoveryError {}
 
-impl From<String> for NodeProblem {
+impl From<String> for NodeDiscoveryError {
     fn from(text: String) -> Self {
-        NodeProblem {
+        NodeDiscoveryError {
             short: text.clone(),
             text,
             reason: Reason::Node,
@@ -70,11 +70,11 @@ impl From<String> for NodeProblem {
     }
 }
 
-impl From<PlatformError> for NodeProblem {
+impl From<PlatformError> for NodeDiscoveryError {
     fn from(error: PlatformError) -> Self {
         let text = error.to_string();
         match error {
-            PlatformError::NoEtcd(why) => NodeProblem {
+            PlatformError::NoEtcd(why) => NodeDiscoveryError {
                 text,
                 short: why,
                 reason: Reason::NoEtcd,
@@ -86,52 +86,59 @@ impl From<PlatformError> for NodeProblem {
 
 impl NodeOptions {
     /// Finds the etcd member on this node.
-    pub fn find(&self) -> Result<FoundEtcd, NodeProblem> {
+    pub fn find_member(&self) -> Result<LocatedEtcd, NodeDiscoveryError> {
         match &self.endpoints {
-            Some(endpoints) => Ok(FoundEtcd::at(
-                own_endpoint(endpoints)?,
+            Some(endpoints) => Ok(LocatedEtcd::from_endpoint(
+                select_local_endpoint(endpoints)?,
                 vec!["--endpoints".into()],
             )),
-            None => Ok(platform::find_member(&HostRoot(&self.host_root), &is_here)?),
+            None => Ok(platform::locate_member(
+                &HostRoot(&self.host_root),
+                &is_local_endpoint,
+            )?),
         }
     }
 
     /// Returns the platform that runs etcd. It is detected even if the endpoint is explicit,
     /// because an etcdctl environment variable may point at the platform's own member.
-    pub fn platform(&self) -> Result<Platform, NodeProblem> {
-        let named = self.find()?;
-        Ok(self.configured(&named).unwrap_or(named).platform)
+    pub fn platform(&self) -> Result<Platform, NodeDiscoveryError> {
+        let named = self.find_member()?;
+        Ok(self.configured_member(&named).unwrap_or(named).platform)
     }
 
     /// Returns the node's configuration for the member that `--endpoints` specifies.
-    fn configured(&self, named: &FoundEtcd) -> Option<FoundEtcd> {
+    fn configured_member(&self, named: &LocatedEtcd) -> Option<LocatedEtcd> {
         self.endpoints.as_ref()?;
         let port = |url: &str| {
             let port = url.trim_end_matches('/').rsplit(':').next();
             port.map(str::to_string)
         };
-        let found = platform::find(&HostRoot(&self.host_root)).ok()?;
+        let found = platform::locate_etcd(&HostRoot(&self.host_root)).ok()?;
         (port(&found.endpoint) == port(&named.endpoint)).then_some(found)
     }
 
-    pub fn runs(&self, origin: &str, trigger: Trigger) -> Result<NodeRuns, NodeProblem> {
-        let found = self.find()?;
+    pub fn backup_settings(
+        &self,
+        origin: &str,
+        trigger: Trigger,
+    ) -> Result<NodeBackupSettings, NodeDiscoveryError> {
+        let found = self.find_member()?;
         let host_root = HostRoot(&self.host_root);
-        let mut connection = Connection {
+        let mut connection = ConnectionConfig {
             endpoint: found.endpoint.clone(),
             ..self.connection.clone()
         };
-        let metrics_urls = match self.configured(&found) {
-            Some(configured) if is_here(&found.endpoint) => configured.metrics_urls,
+        let metrics_urls = match self.configured_member(&found) {
+            Some(configured) if is_local_endpoint(&found.endpoint) => configured.metrics_urls,
             _ => found.metrics_urls.clone(),
         };
-        let place = |path: Option<String>| path.map(|path| host_root.target(&path));
+        let place = |path: Option<String>| path.map(|path| host_root.resolve(&path));
         connection.ca_file = connection.ca_file.or(place(found.cacert));
         if connection.cert_file.is_none() {
             connection.cert_file = place(found.cert);
             connection.key_file = place(found.key);
         }
-        let mut main = RunSettings {
+        let mut main = BackupRunSettings {
             connection,
             metrics_urls,
             origin: origin.into(),
@@ -157,7 +164,11 @@ impl NodeOptions {
         let mut not_backed_up = Vec::new();
         for etcd in found.others {
             // Remote instances are backed up on the nodes that run their members.
-            let Some(endpoint) = etcd.endpoints.iter().find(|endpoint| is_here(endpoint)) else {
+            let Some(endpoint) = etcd
+                .endpoints
+                .iter()
+                .find(|endpoint| is_local_endpoint(endpoint))
+            else {
                 not_backed_up.push(format!(
                     "etcd instance {} is not backed up on this node because none of its members \
                      runs here (endpoints in {}: {})",
@@ -167,14 +178,14 @@ impl NodeOptions {
                 ));
                 continue;
             };
-            let connection = Connection {
+            let connection = ConnectionConfig {
                 endpoint: endpoint.clone(),
                 ca_file: place(etcd.cacert),
                 cert_file: place(etcd.cert),
                 key_file: place(etcd.key),
                 ..self.connection.clone()
             };
-            others.push(RunSettings {
+            others.push(BackupRunSettings {
                 connection,
                 metrics_urls: Vec::new(),
                 etcd: Some(etcd.name),
@@ -185,7 +196,7 @@ impl NodeOptions {
             });
         }
         main.not_backed_up = not_backed_up;
-        main.resources = self.resources(&host_root, &found.archive_root, &found.resources);
+        main.resources = self.archive_paths(&host_root, &found.archive_root, &found.resources);
         main.warnings = found.missing;
         main.archive_missing = match self.config_dir {
             // The user chose what to archive.
@@ -203,7 +214,7 @@ impl NodeOptions {
             )
         }));
         main.encryption = found.encryption;
-        Ok(NodeRuns {
+        Ok(NodeBackupSettings {
             main,
             others,
             is_guessed: found.found_in.is_empty(),
@@ -211,7 +222,7 @@ impl NodeOptions {
     }
 
     /// Returns the archive's root directory and the paths to include.
-    fn resources(
+    fn archive_paths(
         &self,
         host_root: &HostRoot<'_>,
         archive_root: &str,
@@ -228,7 +239,7 @@ impl NodeOptions {
         let linked: Vec<_> = paths
             .iter()
             .filter(|path| path.is_symlink())
-            .map(|path| host_root.followed(path))
+            .map(|path| host_root.resolve_mapped(path))
             .filter(|path| path.starts_with(&root) && !paths.contains(path))
             .collect();
         paths.extend(linked);
@@ -244,7 +255,7 @@ impl NodeOptions {
 }
 
 /// Selects the local endpoint, because a node backs up only its own member.
-fn own_endpoint(endpoints: &str) -> Result<String, NodeProblem> {
+fn select_local_endpoint(endpoints: &str) -> Result<String, NodeDiscoveryError> {
     let all: Vec<_> = endpoints
         .split(',')
         .map(str::trim)
@@ -259,7 +270,7 @@ fn own_endpoint(endpoints: &str) -> Result<String, NodeProblem> {
         [only] => Ok((*only).to_string()),
         several => several
             .iter()
-            .find(|endpoint| is_here(endpoint))
+            .find(|endpoint| is_local_endpoint(endpoint))
             .map(|endpoint| (*endpoint).to_string())
             .ok_or_else(|| {
                 format!(
@@ -277,21 +288,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_several_endpoints_the_one_on_this_node_is_taken() {
+    fn selects_the_local_endpoint() {
         let three = "https://203.0.113.1:2379,https://127.0.0.1:2379,https://203.0.113.3:2379";
-        assert_eq!(own_endpoint(three).unwrap(), "https://127.0.0.1:2379");
-        assert_eq!(own_endpoint("203.0.113.1:1").unwrap(), "203.0.113.1:1");
         assert_eq!(
-            own_endpoint("203.0.113.1:1,[::1]:2").ok().as_deref(),
-            is_here("[::1]:2").then_some("[::1]:2")
+            select_local_endpoint(three).unwrap(),
+            "https://127.0.0.1:2379"
         );
-        let error = own_endpoint("203.0.113.1:1,203.0.113.2:1")
+        assert_eq!(
+            select_local_endpoint("203.0.113.1:1").unwrap(),
+            "203.0.113.1:1"
+        );
+        assert_eq!(
+            select_local_endpoint("203.0.113.1:1,[::1]:2")
+                .ok()
+                .as_deref(),
+            is_local_endpoint("[::1]:2").then_some("[::1]:2")
+        );
+        let error = select_local_endpoint("203.0.113.1:1,203.0.113.2:1")
             .unwrap_err()
             .to_string();
         assert!(
             error.contains("specify only the local member's endpoint"),
             "{error}"
         );
-        assert!(own_endpoint(" , ").is_err());
+        assert!(select_local_endpoint(" , ").is_err());
     }
 }

@@ -4,7 +4,7 @@
 use disk::durable_file;
 use disk::regular_file::read_small;
 use jiff::Timestamp;
-use repository::directory::{Locked, Repository, RepositoryError};
+use repository::directory::{LockedRepository, Repository, RepositoryError};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -15,15 +15,15 @@ const MAX_MEMBERS: usize = 100;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Notes {
+pub(crate) struct PersistentRunState {
     /// When each member was last asked for its HashKV, even if that run failed.
     pub(crate) compared: BTreeMap<String, Timestamp>,
     /// Space that a removal should have freed, but that the filesystem has not released yet.
-    pub(crate) awaited: Option<AwaitedSpace>,
+    pub(crate) awaited: Option<PendingReclaim>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct AwaitedSpace {
+pub(crate) struct PendingReclaim {
     /// The name of the removed backup.
     pub(crate) removed: String,
     pub(crate) at: Timestamp,
@@ -32,9 +32,9 @@ pub(crate) struct AwaitedSpace {
     pub(crate) expected_bytes: u64,
 }
 
-impl Notes {
+impl PersistentRunState {
     /// Loads the state, or returns the default if the file is unreadable.
-    pub(crate) fn of(repository: &Repository) -> Notes {
+    pub(crate) fn load(repository: &Repository) -> PersistentRunState {
         let json = read_small(&repository.root().join(FILE), MAX_BYTES);
         let notes = json
             .ok()
@@ -42,7 +42,7 @@ impl Notes {
         notes.unwrap_or_default()
     }
 
-    pub(crate) fn keep(&mut self, repository: &Locked) -> Result<(), RepositoryError> {
+    pub(crate) fn save(&mut self, repository: &LockedRepository) -> Result<(), RepositoryError> {
         while self.compared.len() > MAX_MEMBERS {
             let oldest = self.compared.iter().min_by_key(|(_, at)| **at);
             let Some(oldest) = oldest.map(|(member, _)| member.clone()) else {

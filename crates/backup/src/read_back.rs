@@ -1,23 +1,23 @@
 //! Reads a file back from disk and compares it with the data that was written.
 
-use super::error::RunError;
-use disk::direct_read::DeviceFile;
-use disk::progress::Monitor;
+use super::error::BackupRunError;
+use disk::direct_read::UncachedFile;
+use disk::progress::ProgressMonitor;
 use policy::metadata::ReadBack;
 use repository::directory::block_hashes;
-use repository::directory::block_hashes::{BLOCK_BYTES, Hashes};
+use repository::directory::block_hashes::{BLOCK_BYTES, BlockHashes};
 use std::io;
 use std::ops::Range;
 use std::path::Path;
 
-const PLACES: usize = 5;
+const MAX_REPORTED_RANGES: usize = 5;
 
 /// Compares the entire file on disk with `hashes`, in the format of `blocks.b3`.
 pub(crate) fn compare(
     path: &Path,
     hashes: &[u8],
-    monitor: &dyn Monitor,
-) -> Result<ReadBack, RunError> {
+    monitor: &dyn ProgressMonitor,
+) -> Result<ReadBack, BackupRunError> {
     compare_blocks(
         path,
         hashes,
@@ -31,14 +31,15 @@ pub(crate) fn compare_blocks(
     path: &Path,
     hashes: &[u8],
     blocks: &[Range<usize>],
-    monitor: &dyn Monitor,
-) -> Result<ReadBack, RunError> {
-    let read_error = |source| RunError::Write {
+    monitor: &dyn ProgressMonitor,
+) -> Result<ReadBack, BackupRunError> {
+    let read_error = |source| BackupRunError::Write {
         path: path.into(),
         source,
     };
-    let file = DeviceFile::open(path).map_err(|error| read_error(io::Error::other(error)))?;
-    let hashes = Hashes::parse(hashes).map_err(|problem| read_error(io::Error::other(problem)))?;
+    let file = UncachedFile::open(path).map_err(|error| read_error(io::Error::other(error)))?;
+    let hashes =
+        BlockHashes::parse(hashes).map_err(|problem| read_error(io::Error::other(problem)))?;
     let blocks = blocks
         .iter()
         .map(|some| some.start..some.end.min(hashes.len()));
@@ -47,8 +48,8 @@ pub(crate) fn compare_blocks(
     let mut places = Vec::new();
     for some in blocks {
         let mut stopped = false;
-        let most = PLACES - places.len();
-        places.extend(block_hashes::damaged_among(
+        let most = MAX_REPORTED_RANGES - places.len();
+        places.extend(block_hashes::find_corrupt_blocks_in(
             some,
             &file,
             &hashes,
@@ -60,9 +61,9 @@ pub(crate) fn compare_blocks(
             },
         ));
         if stopped {
-            return Err(RunError::Stopped);
+            return Err(BackupRunError::Stopped);
         }
-        if places.len() == PLACES {
+        if places.len() == MAX_REPORTED_RANGES {
             break;
         }
     }
@@ -73,10 +74,10 @@ pub(crate) fn compare_blocks(
         .iter()
         .map(|place| format!("{} to {}", place.start, place.end))
         .collect();
-    if places.len() == PLACES {
+    if places.len() == MAX_REPORTED_RANGES {
         named.push("and possibly more".into());
     }
-    Err(RunError::DiskCorruption {
+    Err(BackupRunError::DiskCorruption {
         path: path.into(),
         places: named.join(", "),
     })
@@ -85,18 +86,18 @@ pub(crate) fn compare_blocks(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use disk::progress::Silent;
+    use disk::progress::NoopMonitor;
     use etcd_file::ReadAt;
     use std::fs::File;
 
     #[test]
-    fn a_file_is_read_as_it_is_wherever_a_piece_begins_and_ends() {
+    fn reads_unaligned_ranges_and_detects_corruption() {
         let dir = tempfile::tempdir_in(".").unwrap();
         let path = dir.path().join("file");
         let bytes: Vec<u8> = (0..300_001u32).map(|number| (number / 7) as u8).collect();
         std::fs::write(&path, &bytes).unwrap();
         File::open(&path).unwrap().sync_all().unwrap();
-        let file = DeviceFile::open(&path).unwrap();
+        let file = UncachedFile::open(&path).unwrap();
         for (start, end) in [
             (0, 1),
             (0, 300_001),
@@ -109,12 +110,14 @@ mod tests {
             assert_eq!(buf, bytes[start..end], "{start} to {end}");
         }
         assert!(file.read_exact_at(&mut [0; 2], 300_000).is_err());
-        let mut hasher = block_hashes::Hasher::default();
+        let mut hasher = block_hashes::BlockHasher::default();
         hasher.update(&bytes);
         let hashes = hasher.finish();
-        assert_eq!(compare(&path, &hashes, &Silent).unwrap(), file.how);
+        assert_eq!(compare(&path, &hashes, &NoopMonitor).unwrap(), file.how);
         std::fs::write(&path, vec![1; 300_001]).unwrap();
-        let message = compare(&path, &hashes, &Silent).unwrap_err().to_string();
+        let message = compare(&path, &hashes, &NoopMonitor)
+            .unwrap_err()
+            .to_string();
         assert!(
             message.contains("(offsets 0 to 65536, 65536 to 131072"),
             "{message}"

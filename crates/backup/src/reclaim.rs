@@ -9,15 +9,15 @@
 //! nothing more if the space does not appear. `syncfs` would make btrfs release it at once, but
 //! would also flush all other dirty pages on a disk that etcd may share.
 
-use super::error::RunError;
-use super::notes::{AwaitedSpace, Notes};
-use disk::direct_read::BTRFS;
+use super::error::BackupRunError;
+use super::notes::{PendingReclaim, PersistentRunState};
+use disk::direct_read::BTRFS_SUPER_MAGIC;
 use disk::progress::SharedMonitor;
 use jiff::Timestamp;
-use policy::retention::rules::{Candidate, Removal, removals_for_space};
+use policy::retention::rules::{BackupCandidate, BackupRemoval, removals_for_space};
 use repository::change_log::{ChangeLog, ChangeLogError};
-use repository::directory::Locked;
-use repository::directory::disk_use::DiskUse;
+use repository::directory::LockedRepository;
+use repository::directory::disk_use::DiskUsage;
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -25,67 +25,71 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// btrfs commits every 30 s, and releases the space of removed files by the second commit.
-const PATIENCE: Duration = Duration::from_secs(90);
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const RECLAIM_TIMEOUT: Duration = Duration::from_secs(90);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// After this long, runs stop expecting the freed space, because other files may have used it.
-const AWAITED_HOURS: i64 = 1;
+const PENDING_EXPIRY_HOURS: i64 = 1;
 /// Filesystem metadata may consume some of the freed space.
 const EXPECTED_PERCENT: u64 = 90;
 
 /// Returns the space needed for a full backup, including the block hashes and the archive.
 pub(crate) fn needed_bytes(db_bytes: u64) -> u64 {
-    db_bytes.saturating_add(other_files_bytes(db_bytes))
+    db_bytes.saturating_add(hashes_and_archive_bytes(db_bytes))
 }
 
 /// Returns the space needed for the block hashes and the archive.
-pub(crate) fn other_files_bytes(db_bytes: u64) -> u64 {
+pub(crate) fn hashes_and_archive_bytes(db_bytes: u64) -> u64 {
     (db_bytes / 100).saturating_add(1 << 20)
 }
 
 /// Estimates the space needed for an incremental backup. The run retries if this is too low.
-pub(crate) fn needed_if_shared_bytes(db_bytes: u64) -> u64 {
-    const PART: u64 = 8;
-    needed_bytes(db_bytes / PART)
+pub(crate) fn incremental_needed_bytes(db_bytes: u64) -> u64 {
+    const CHANGED_FRACTION_DIVISOR: u64 = 8;
+    needed_bytes(db_bytes / CHANGED_FRACTION_DIVISOR)
 }
 
-pub(crate) struct Room<'r> {
-    pub(crate) repository: &'r Locked,
+pub(crate) struct SpaceReclaimer<'r> {
+    pub(crate) repository: &'r LockedRepository,
     pub(crate) monitor: &'r SharedMonitor,
     /// Called for each removed backup.
-    pub(crate) given_up: &'r dyn Fn(&Removal),
+    pub(crate) given_up: &'r dyn Fn(&BackupRemoval),
     /// Called with the new start of the change log after it was truncated.
     pub(crate) shortened: &'r dyn Fn(Timestamp),
     /// Called with the error of each failed removal.
     pub(crate) failed: &'r dyn Fn(String),
     pub(crate) now: Timestamp,
     /// The initial backups. They are read once, because a removal does not affect the others.
-    pub(crate) candidates: OnceCell<Vec<Candidate>>,
+    pub(crate) candidates: OnceCell<Vec<BackupCandidate>>,
 }
 
-impl Room<'_> {
+impl SpaceReclaimer<'_> {
     /// Removes old backups and changes until `needed_bytes` are free in addition to the reserve.
-    pub(crate) fn make(&self, needed_bytes: u64, reserve_bytes: u64) -> Result<(), RunError> {
+    pub(crate) fn ensure_free(
+        &self,
+        needed_bytes: u64,
+        reserve_bytes: u64,
+    ) -> Result<(), BackupRunError> {
         let wanted_bytes = needed_bytes.saturating_add(reserve_bytes);
-        let mut notes = Notes::of(self.repository);
+        let mut notes = PersistentRunState::load(self.repository);
         let free_bytes = self.free_bytes()?;
         if free_bytes >= wanted_bytes {
             return self.clear_awaited(&mut notes);
         }
         if let Some(awaited) = &notes.awaited
             && awaited.is_removed(self.repository.root())
-            && self.now.duration_since(awaited.at).as_hours().abs() < AWAITED_HOURS
-            && free_bytes < awaited.enough()
+            && self.now.duration_since(awaited.at).as_hours().abs() < PENDING_EXPIRY_HOURS
+            && free_bytes < awaited.expected_free_bytes()
         {
             return Err(awaited.error(free_bytes, wanted_bytes));
         }
-        let insufficient = |free_bytes| RunError::InsufficientSpace {
+        let insufficient = |free_bytes| BackupRunError::InsufficientSpace {
             free_bytes,
             needed_bytes,
             reserve_bytes,
         };
         // Backups that could not be removed. Others are removed instead.
         let mut stuck = BTreeSet::new();
-        let changes = ChangeLog::of(self.repository);
+        let changes = ChangeLog::for_repository(self.repository);
         let mut of_changes_bytes = changes.removable_bytes();
         loop {
             let free_bytes = self.free_bytes()?;
@@ -109,8 +113,8 @@ impl Room<'_> {
             let (history, others): (Vec<_>, Vec<_>) =
                 removals.into_iter().partition(|removal| removal.is_history);
             if !history.is_empty() {
-                self.remove_history(&history, wanted_bytes, &mut stuck)?;
-            } else if self.remove_others(others, wanted_bytes, &mut notes, &mut stuck)? {
+                self.remove_tiered_backups(&history, wanted_bytes, &mut stuck)?;
+            } else if self.remove_regular_backups(others, wanted_bytes, &mut notes, &mut stuck)? {
                 break;
             }
         }
@@ -122,22 +126,22 @@ impl Room<'_> {
 
     /// Removes backups one at a time, waiting for the space of each, until enough is free. Returns
     /// `false` if a removal fails, because the remaining ones may then not suffice.
-    fn remove_others(
+    fn remove_regular_backups(
         &self,
-        removals: Vec<Removal>,
+        removals: Vec<BackupRemoval>,
         wanted_bytes: u64,
-        notes: &mut Notes,
+        notes: &mut PersistentRunState,
         stuck: &mut BTreeSet<String>,
-    ) -> Result<bool, RunError> {
+    ) -> Result<bool, BackupRunError> {
         for removal in removals {
             if self.monitor.advance(0).is_break() {
-                return Err(RunError::Stopped);
+                return Err(BackupRunError::Stopped);
             }
             let free_bytes_before = self.free_bytes()?;
             if free_bytes_before >= wanted_bytes {
                 break;
             }
-            let awaited = AwaitedSpace {
+            let awaited = PendingReclaim {
                 removed: removal.name.clone(),
                 at: self.now,
                 free_bytes_before,
@@ -146,19 +150,19 @@ impl Room<'_> {
             // Save before removing, so that after a crash the next run knows that space is pending.
             // On a completely full disk, saving only succeeds after the removal.
             notes.awaited = Some(awaited.clone());
-            let noted = notes.keep(self.repository);
+            let noted = notes.save(self.repository);
             if !self.remove(&removal, stuck) {
                 notes.awaited = None;
                 // If this fails, the stale entry is ignored as long as the backup exists.
-                let _ = notes.keep(self.repository);
+                let _ = notes.save(self.repository);
                 return Ok(false);
             }
             if noted.is_err() {
-                notes.keep(self.repository)?;
+                notes.save(self.repository)?;
             }
             match self.wait_for(&awaited, wanted_bytes) {
                 // btrfs frees an extent only once no part of it is in use, which is unpredictable.
-                Err(RunError::SpaceAwaited { .. }) if is_btrfs(self.repository.root()) => {}
+                Err(BackupRunError::SpaceAwaited { .. }) if is_btrfs(self.repository.root()) => {}
                 waited => waited?,
             }
         }
@@ -166,7 +170,7 @@ impl Room<'_> {
     }
 
     /// Removes a backup. Returns `false` on failure, or if the backup has since been held.
-    fn remove(&self, removal: &Removal, stuck: &mut BTreeSet<String>) -> bool {
+    fn remove(&self, removal: &BackupRemoval, stuck: &mut BTreeSet<String>) -> bool {
         match self.repository.remove(&removal.name) {
             Ok(true) => {
                 (self.given_up)(removal);
@@ -185,7 +189,7 @@ impl Room<'_> {
         &self,
         shortage_bytes: u64,
         stuck: &BTreeSet<String>,
-    ) -> Result<Result<Vec<Removal>, u64>, RunError> {
+    ) -> Result<Result<Vec<BackupRemoval>, u64>, BackupRunError> {
         let entries = self.repository.entries()?;
         // Reports progress only. A request to stop is handled before each removal.
         let progress = || {
@@ -196,13 +200,13 @@ impl Room<'_> {
         let left = entries.iter().filter_map(|entry| {
             let known = known.iter().find(|one| one.name == entry.name)?;
             let held = entry.held || stuck.contains(&entry.name);
-            Some(Candidate {
+            Some(BackupCandidate {
                 held,
                 ..known.clone()
             })
         });
         let candidates: Vec<_> = left.collect();
-        let disk_use = DiskUse::of(self.repository, &entries, &progress);
+        let disk_use = DiskUsage::measure(self.repository, &entries, &progress);
         let freed_by = |names: &[&str]| {
             progress();
             disk_use.freed_by(&names.iter().copied().collect())
@@ -216,19 +220,19 @@ impl Room<'_> {
         changes: &ChangeLog,
         rest_bytes: u64,
         wanted_bytes: u64,
-    ) -> Result<(), RunError> {
+    ) -> Result<(), BackupRunError> {
         let free_bytes_before = self.free_bytes()?;
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + RECLAIM_TIMEOUT;
         let freed = loop {
-            let freed = changes.free(rest_bytes);
+            let freed = changes.reclaim_space(rest_bytes);
             let is_locked = matches!(freed.problem, Some(ChangeLogError::Locked));
             if !is_locked || Instant::now() >= deadline {
                 break freed;
             }
             if self.monitor.advance(0).is_break() {
-                return Err(RunError::Stopped);
+                return Err(BackupRunError::Stopped);
             }
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(POLL_INTERVAL);
         };
         if let Some(problem) = freed.problem {
             (self.failed)(problem.to_string());
@@ -237,7 +241,7 @@ impl Room<'_> {
             return Ok(());
         };
         (self.shortened)(since);
-        self.wait_for_some(
+        self.wait_best_effort(
             ".changes".into(),
             free_bytes_before,
             freed.bytes,
@@ -246,17 +250,17 @@ impl Room<'_> {
     }
 
     /// Removes hourly and daily backups. Each frees little, so their space is awaited together.
-    fn remove_history(
+    fn remove_tiered_backups(
         &self,
-        history: &[Removal],
+        history: &[BackupRemoval],
         wanted_bytes: u64,
         stuck: &mut BTreeSet<String>,
-    ) -> Result<(), RunError> {
+    ) -> Result<(), BackupRunError> {
         let free_bytes_before = self.free_bytes()?;
         let mut expected_bytes: u64 = 0;
         for removal in history {
             if self.monitor.advance(0).is_break() {
-                return Err(RunError::Stopped);
+                return Err(BackupRunError::Stopped);
             }
             if !self.remove(removal, stuck) {
                 break;
@@ -268,63 +272,63 @@ impl Room<'_> {
         }
         let newest = history.last().map(|removal| removal.name.clone());
         let removed = newest.unwrap_or_default();
-        self.wait_for_some(removed, free_bytes_before, expected_bytes, wanted_bytes)
+        self.wait_best_effort(removed, free_bytes_before, expected_bytes, wanted_bytes)
     }
 
     /// Waits for space, but tolerates a shortfall so that the run can try further removals.
-    fn wait_for_some(
+    fn wait_best_effort(
         &self,
         removed: String,
         free_bytes_before: u64,
         expected_bytes: u64,
         wanted_bytes: u64,
-    ) -> Result<(), RunError> {
-        let awaited = AwaitedSpace {
+    ) -> Result<(), BackupRunError> {
+        let awaited = PendingReclaim {
             removed,
             at: self.now,
             free_bytes_before,
             expected_bytes,
         };
         match self.wait_for(&awaited, wanted_bytes) {
-            Err(RunError::SpaceAwaited { .. }) | Ok(()) => Ok(()),
+            Err(BackupRunError::SpaceAwaited { .. }) | Ok(()) => Ok(()),
             Err(error) => Err(error),
         }
     }
 
-    fn free_bytes(&self) -> Result<u64, RunError> {
+    fn free_bytes(&self) -> Result<u64, BackupRunError> {
         Ok(self.repository.space()?.free_bytes)
     }
 
-    fn clear_awaited(&self, notes: &mut Notes) -> Result<(), RunError> {
+    fn clear_awaited(&self, notes: &mut PersistentRunState) -> Result<(), BackupRunError> {
         if notes.awaited.take().is_some() {
-            notes.keep(self.repository)?;
+            notes.save(self.repository)?;
         }
         Ok(())
     }
 
-    fn wait_for(&self, awaited: &AwaitedSpace, wanted_bytes: u64) -> Result<(), RunError> {
-        let deadline = Instant::now() + PATIENCE;
+    fn wait_for(&self, awaited: &PendingReclaim, wanted_bytes: u64) -> Result<(), BackupRunError> {
+        let deadline = Instant::now() + RECLAIM_TIMEOUT;
         loop {
             let free_bytes = self.free_bytes()?;
-            if free_bytes >= wanted_bytes.min(awaited.enough()) {
+            if free_bytes >= wanted_bytes.min(awaited.expected_free_bytes()) {
                 return Ok(());
             }
             if Instant::now() >= deadline {
                 return Err(awaited.error(free_bytes, wanted_bytes));
             }
             if self.monitor.advance(0).is_break() {
-                return Err(RunError::Stopped);
+                return Err(BackupRunError::Stopped);
             }
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 }
 
 fn is_btrfs(dir: &Path) -> bool {
-    rustix::fs::statfs(dir).is_ok_and(|found| found.f_type == BTRFS)
+    rustix::fs::statfs(dir).is_ok_and(|found| found.f_type == BTRFS_SUPER_MAGIC)
 }
 
-impl AwaitedSpace {
+impl PendingReclaim {
     /// Returns whether the backup is gone. The entry is saved before the removal, which can fail.
     fn is_removed(&self, root: &Path) -> bool {
         let path = root.join(&self.removed);
@@ -333,13 +337,13 @@ impl AwaitedSpace {
     }
 
     /// Returns the amount of free space at which the removal counts as complete.
-    fn enough(&self) -> u64 {
+    fn expected_free_bytes(&self) -> u64 {
         let expected_bytes = self.expected_bytes / 100 * EXPECTED_PERCENT;
         self.free_bytes_before.saturating_add(expected_bytes)
     }
 
-    fn error(&self, free_bytes: u64, wanted_bytes: u64) -> RunError {
-        RunError::SpaceAwaited {
+    fn error(&self, free_bytes: u64, wanted_bytes: u64) -> BackupRunError {
+        BackupRunError::SpaceAwaited {
             removed: self.removed.clone(),
             expected_bytes: self.expected_bytes,
             free_bytes,

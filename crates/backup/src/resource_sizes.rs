@@ -3,40 +3,44 @@
 //! Verification has just read the snapshot into the page cache and identified the live records, so
 //! this costs one more pass over them and no request to etcd.
 
-use disk::Disk;
-use disk::progress::{Monitor, SharedMonitor};
-use etcd_file::Part;
-use etcd_file::bolt::Bolt;
-use etcd_file::mvcc::{Summary, each_live_key};
+use disk::DiskWatchdog;
+use disk::progress::{ProgressMonitor, SharedMonitor};
+use etcd_file::FilePrefix;
+use etcd_file::bolt::BoltFile;
+use etcd_file::mvcc::{ContentSummary, for_each_live_key};
 use jiff::Timestamp;
 use kubernetes_objects::written_by;
-use repository::logbook::Event;
+use repository::logbook::LogbookEvent;
 use repository::logbook::file::Logbook;
-use repository::logbook::resource_sizes::{NAMED, Sizes};
+use repository::logbook::resource_sizes::{MAX_NAMED_RESOURCES, ResourceSizes};
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
 /// Counts the resources in a snapshot that was just verified.
-pub(crate) struct Counting {
+pub(crate) struct ResourceCounter {
     pub(crate) logbook: Logbook,
     pub(crate) snapshot: PathBuf,
     pub(crate) data_bytes: u64,
-    pub(crate) summary: Summary,
+    pub(crate) summary: ContentSummary,
     pub(crate) now: Timestamp,
 }
 
-impl Counting {
+impl ResourceCounter {
     /// Counts at most once a day. Returns a warning if the result could not be written.
-    pub(crate) async fn run(self, disk: &Disk, monitor: &SharedMonitor) -> Option<String> {
+    pub(crate) async fn run(self, disk: &DiskWatchdog, monitor: &SharedMonitor) -> Option<String> {
         let what = "counting objects by resource type";
-        let counting = disk.run_watched(what, monitor, move |monitor| {
+        let counting = disk.run_with_progress(what, monitor, move |monitor| {
             // An unreadable logbook is reported when the next event is written.
-            if self.logbook.end(self.now).map_or(true, |end| end.has_sizes) {
+            if self
+                .logbook
+                .tail(self.now)
+                .map_or(true, |end| end.has_sizes)
+            {
                 return None;
             }
-            let sizes = sizes(&self.snapshot, self.data_bytes, &self.summary, &**monitor)?;
-            let sizes = |_: &_| vec![Event::Sizes(sizes)];
-            self.logbook.note(self.now, sizes)
+            let sizes = count_sizes(&self.snapshot, self.data_bytes, &self.summary, &**monitor)?;
+            let sizes = |_: &_| vec![LogbookEvent::Sizes(sizes)];
+            self.logbook.write_or_warn(self.now, sizes)
         });
         // A hung disk is reported by the next step of the run.
         counting.await.ok().flatten()
@@ -44,19 +48,24 @@ impl Counting {
 }
 
 /// Returns `None` if the run was stopped or the snapshot has too many records.
-fn sizes(path: &Path, data_bytes: u64, summary: &Summary, monitor: &dyn Monitor) -> Option<Sizes> {
+fn count_sizes(
+    path: &Path,
+    data_bytes: u64,
+    summary: &ContentSummary,
+    monitor: &dyn ProgressMonitor,
+) -> Option<ResourceSizes> {
     let file = File::open(path).ok()?;
-    let data = Part::first(&file, data_bytes);
-    let bolt = Bolt::open(&data).ok()?;
-    let mut sizes = Sizes::default();
+    let data = FilePrefix::new(&file, data_bytes);
+    let bolt = BoltFile::open(&data).ok()?;
+    let mut sizes = ResourceSizes::default();
     let count = &mut |key: &[u8], bytes, value: Option<&[u8]>| match value {
         None => sizes.count(key, bytes),
         Some(value) => {
-            sizes.written(key, written_by(value));
+            sizes.set_writer(key, written_by(value));
             false
         }
     };
-    let is_known = each_live_key(&bolt, summary, &mut |bytes| monitor.advance(bytes), count);
-    sizes.name_only(NAMED);
+    let is_known = for_each_live_key(&bolt, summary, &mut |bytes| monitor.advance(bytes), count);
+    sizes.keep_largest(MAX_NAMED_RESOURCES);
     matches!(is_known, Ok(true)).then_some(sizes)
 }

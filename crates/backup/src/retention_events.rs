@@ -1,14 +1,17 @@
 //! Derives events from pruning and from comparing a new backup with the retained ones.
 
-use super::events::RunEvent;
-use policy::metadata::Record;
+use super::events::BackupRunEvent;
+use policy::metadata::BackupMetadata;
 use repository::directory::{Repository, RepositoryError};
-use repository::prune::Pruned;
+use repository::prune::PruneOutcome;
 
 /// Returns an event if `new` belongs to a different incarnation than the previous verified backup.
 /// A flawed backup never starts an incarnation.
-pub(crate) fn began_again(repository: &Repository, new: &Record) -> Option<RunEvent> {
-    if new.flaw().is_some() {
+pub(crate) fn detect_new_incarnation(
+    repository: &Repository,
+    new: &BackupMetadata,
+) -> Option<BackupRunEvent> {
+    if new.source_defect().is_some() {
         return None;
     }
     let mut newest = repository.local_entries().ok()?;
@@ -19,31 +22,34 @@ pub(crate) fn began_again(repository: &Repository, new: &Record) -> Option<RunEv
         return None;
     };
     if now.cluster_id != before.cluster_id {
-        return Some(RunEvent::ClusterChanged {
+        return Some(BackupRunEvent::ClusterChanged {
             old_id: before.cluster_id.clone(),
             new_id: now.cluster_id.clone(),
         });
     }
     if now.member_id == before.member_id && now.revision < before.revision {
-        return Some(RunEvent::RevisionFell {
+        return Some(BackupRunEvent::RevisionFell {
             before: before.revision,
             now: now.revision,
         });
     }
     let is_other = before.life.is_some() && now.life != before.life;
-    is_other.then_some(RunEvent::OtherData {
+    is_other.then_some(BackupRunEvent::OtherData {
         revision: now.revision,
     })
 }
 
-pub(crate) fn events(result: Result<Pruned, RepositoryError>) -> Vec<RunEvent> {
+pub(crate) fn prune_events(result: Result<PruneOutcome, RepositoryError>) -> Vec<BackupRunEvent> {
     let pruned = match result {
         Ok(pruned) => pruned,
-        Err(error) => return vec![RunEvent::PruneFailed(error.to_string())],
+        Err(error) => return vec![BackupRunEvent::PruneFailed(error.to_string())],
     };
-    let taken_over = pruned.taken_over.into_iter().map(RunEvent::KeptAsHistory);
-    let removed = pruned.removed.into_iter().map(RunEvent::Removed);
+    let taken_over = pruned
+        .taken_over
+        .into_iter()
+        .map(BackupRunEvent::KeptAsHistory);
+    let removed = pruned.removed.into_iter().map(BackupRunEvent::Removed);
     let failed = (!pruned.failed.is_empty()).then(|| pruned.failed.join("; "));
-    let failed = failed.map(RunEvent::PruneFailed);
+    let failed = failed.map(BackupRunEvent::PruneFailed);
     taken_over.chain(removed).chain(failed).collect()
 }

@@ -1,29 +1,33 @@
 //! Runs the stages of a backup: free space, take the snapshot, verify it, publish it and prune.
 
-use super::error::RunError;
-use super::events::RunEvent;
-use super::resource_sizes::Counting;
-use super::retention_events::{began_again, events};
-use super::settings::RunSettings;
-use super::source::Source;
-use super::source::defragmentation::Defragmentation;
-use super::source::file::{FileSource, SMALLEST_DB_BYTES};
+use super::error::BackupRunError;
+use super::events::BackupRunEvent;
+use super::resource_sizes::ResourceCounter;
+use super::retention_events::{detect_new_incarnation, prune_events};
+use super::settings::BackupRunSettings;
+use super::source::SnapshotProvider;
+use super::source::defragmentation::DefragmentationDetector;
+use super::source::file::{FileSource, MIN_DB_BYTES};
 use super::source::stream::StreamSource;
 use super::space_guard::SpaceGuard;
-use crate::base_snapshot::{Base, can_share};
-use crate::commit::{Files, Proven, write_other_files, write_record};
-use crate::reclaim::{Room, needed_bytes, needed_if_shared_bytes};
-use crate::side_queries::Asked;
-use crate::timings::Steps;
-use crate::verify::{Checked, DailyComparison, forget, read_back_and_check};
-use disk::Disk;
-use disk::progress::{Limited, SharedMonitor};
-use etcd_client::{MemberClient, Peer, Status};
+use crate::base_snapshot::{BaseSnapshot, may_support_reflinks};
+use crate::commit::{
+    StagingPaths, VerifiedSnapshot, write_backup_metadata, write_hashes_and_archive,
+};
+use crate::reclaim::{SpaceReclaimer, incremental_needed_bytes, needed_bytes};
+use crate::side_queries::SideQueries;
+use crate::timings::StepTimings;
+use crate::verify::{
+    DailyHashCheck, SnapshotCheckOutcome, evict_from_page_cache, read_back_and_check,
+};
+use disk::DiskWatchdog;
+use disk::progress::{SharedMonitor, ThrottledMonitor};
+use etcd_client::{MemberClient, MemberListEntry, MemberStatus};
 use jiff::Timestamp;
 use policy::failure_reason::Reason;
-use policy::metadata::{Level, Record, SnapshotSource};
-use policy::retention::tiers::Keep;
-use repository::directory::{Locked, Repository, Staging};
+use policy::metadata::{BackupMetadata, Level, SnapshotSource};
+use policy::retention::tiers::RetentionConfig;
+use repository::directory::{LockedRepository, Repository, StagingDir};
 use repository::logbook::file::Logbook;
 use repository::prune::{prune, prune_flawed};
 use restore::data_dir_lock::DB_FILE;
@@ -32,88 +36,92 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// btrfs commits every 30 s, and releases freed space by the second commit.
-const FREED_WITHIN: Duration = Duration::from_secs(90);
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const RECLAIM_TIMEOUT: Duration = Duration::from_secs(90);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Clone)]
-pub struct Finished {
+pub struct PublishedBackup {
     /// The directory of the backup.
     pub path: PathBuf,
-    pub record: Record,
+    pub record: BackupMetadata,
 }
 
 /// Takes backups into a repository.
 #[derive(Clone)]
-pub struct Runner {
+pub struct BackupRunner {
     pub repository: Repository,
     /// The repository's disk, which remembers across runs whether it is hung.
-    pub disk: Disk,
+    pub disk: DiskWatchdog,
     /// Whether the disk hung during the previous run on this repository.
     pub has_hung: bool,
     pub now: fn() -> Timestamp,
     /// Receives the progress of a run, and can stop it.
     pub monitor: SharedMonitor,
-    pub on_event: Arc<dyn Fn(RunEvent) + Send + Sync>,
+    pub on_event: Arc<dyn Fn(BackupRunEvent) + Send + Sync>,
 }
 
 /// The locked and swept repository.
-struct Prepared {
-    lock: Arc<Locked>,
+struct PreparedRepository {
+    lock: Arc<LockedRepository>,
     warnings: Vec<String>,
 }
 
 /// The state that a run gathers before it takes the snapshot.
-struct Begun {
-    lock: Arc<Locked>,
-    defragmentation: Defragmentation,
+struct RunContext {
+    lock: Arc<LockedRepository>,
+    defragmentation: DefragmentationDetector,
     member: MemberClient,
-    status: Status,
-    peers: Vec<Peer>,
+    status: MemberStatus,
+    peers: Vec<MemberListEntry>,
     /// The cluster's committed revision, or `None` without quorum.
     agreed: Option<i64>,
     started_at: Timestamp,
     warnings: Vec<String>,
-    took: Steps,
+    took: StepTimings,
 }
 
 /// The inputs of one attempt to take and verify a snapshot.
 #[derive(Clone, Copy)]
-struct Making<'m> {
-    settings: &'m RunSettings,
-    begun: &'m Begun,
-    files: &'m Files,
-    base: Option<&'m Arc<Base>>,
+struct SnapshotAttempt<'m> {
+    settings: &'m BackupRunSettings,
+    begun: &'m RunContext,
+    files: &'m StagingPaths,
+    base: Option<&'m Arc<BaseSnapshot>>,
     sequence: u64,
     space: &'m SpaceGuard,
 }
 
 /// The staging directory of a run.
 struct RunDir {
-    staging: Staging,
+    staging: StagingDir,
     sequence: u64,
     space: SpaceGuard,
 }
 
-impl Runner {
+impl BackupRunner {
     /// Takes a backup like `run`, but without recording the outcome in the logbook.
-    pub(super) async fn make_backup(
+    pub(super) async fn run_with_retry(
         &self,
-        settings: &RunSettings,
-        keep: Keep,
-    ) -> Result<Finished, RunError> {
+        settings: &BackupRunSettings,
+        keep: RetentionConfig,
+    ) -> Result<PublishedBackup, BackupRunError> {
         match self.run_once(settings, keep).await {
-            Err(error @ RunError::Incomplete { .. }) => {
-                (self.on_event)(RunEvent::Incomplete(error.to_string()));
+            Err(error @ BackupRunError::Incomplete { .. }) => {
+                (self.on_event)(BackupRunEvent::Incomplete(error.to_string()));
                 self.run_once(settings, keep).await
             }
             result => result,
         }
     }
 
-    async fn run_once(&self, settings: &RunSettings, keep: Keep) -> Result<Finished, RunError> {
-        let defragmentation = Defragmentation::of(settings.data_dir.as_deref());
-        self.wait_until_over(&defragmentation).await?;
-        let mut took = Steps::default();
+    async fn run_once(
+        &self,
+        settings: &BackupRunSettings,
+        keep: RetentionConfig,
+    ) -> Result<PublishedBackup, BackupRunError> {
+        let defragmentation = DefragmentationDetector::new(settings.data_dir.as_deref());
+        self.wait_for_defragmentation(&defragmentation).await?;
+        let mut took = StepTimings::default();
         let started_at = (self.now)();
         let this = self.clone();
         let prepared = self
@@ -126,15 +134,17 @@ impl Runner {
         let member = MemberClient::connect(&settings.connection).await?;
         let status = member.status().await?;
         if status.learner {
-            return Err(RunError::Learner {
+            return Err(BackupRunError::Learner {
                 id: status.member_id,
             });
         }
         let peers = member.members().await?;
-        let mut agreed = member.agreed_revision_given(&status).await?;
+        let mut agreed = member
+            .linearizable_revision_if_leader_known(&status)
+            .await?;
         while agreed.is_none() && defragmentation.is_running().await {
-            self.wait_until_over(&defragmentation).await?;
-            agreed = member.agreed_revision().await?;
+            self.wait_for_defragmentation(&defragmentation).await?;
+            agreed = member.linearizable_revision().await?;
         }
         if agreed.is_none() {
             warnings.push(
@@ -144,8 +154,8 @@ impl Runner {
             );
         }
         took.end("ask");
-        let asked = Asked::begin(settings, &status, &peers);
-        let begun = Begun {
+        let asked = SideQueries::spawn(settings, &status, &peers);
+        let begun = RunContext {
             lock: prepared.lock.clone(),
             defragmentation,
             member,
@@ -156,65 +166,67 @@ impl Runner {
             warnings,
             took,
         };
-        let (staging, files, mut record) = self.make(settings, begun).await?;
-        let logbook = Logbook::of(&self.repository);
-        asked.note(&mut record, &self.disk, logbook).await;
+        let (staging, files, mut record) = self.stage_backup(settings, begun).await?;
+        let logbook = Logbook::for_repository(&self.repository);
+        asked
+            .add_to_metadata(&mut record, &self.disk, logbook)
+            .await;
         let (this, lock) = (self.clone(), prepared.lock);
         let finishing =
             self.disk
-                .run_watched("finalizing the backup", &self.monitor, move |monitor| {
+                .run_with_progress("finalizing the backup", &self.monitor, move |monitor| {
                     this.publish(staging, &files, record, &lock, keep, monitor)
                 });
         let finished = finishing.await??;
-        match RunError::of_flawed(&finished.path, &finished.record) {
+        match BackupRunError::for_flawed_backup(&finished.path, &finished.record) {
             Some(error) => Err(error),
             None => Ok(finished),
         }
     }
 
-    fn prepare(&self) -> Result<Prepared, RunError> {
+    fn prepare(&self) -> Result<PreparedRepository, BackupRunError> {
         let repository = &self.repository;
         let lock = Arc::new(repository.lock()?);
         let swept = lock.sweep()?;
         for name in swept.removed {
-            (self.on_event)(RunEvent::Swept(name));
+            (self.on_event)(BackupRunEvent::Swept(name));
         }
         for (name, error) in swept.stuck {
             let problem = error.to_string();
-            (self.on_event)(RunEvent::SweepFailed { name, problem });
+            (self.on_event)(BackupRunEvent::SweepFailed { name, problem });
         }
-        Ok(Prepared {
+        Ok(PreparedRepository {
             lock,
             warnings: repository.warnings(),
         })
     }
 
     /// Frees space and creates the staging directory.
-    async fn begin(
+    async fn create_run_dir(
         &self,
-        settings: &RunSettings,
-        lock: &Arc<Locked>,
+        settings: &BackupRunSettings,
+        lock: &Arc<LockedRepository>,
         needed_bytes: u64,
-    ) -> Result<RunDir, RunError> {
+    ) -> Result<RunDir, BackupRunError> {
         let (this, lock, reserve_bytes) = (self.clone(), lock.clone(), settings.reserve_bytes);
         let making_room = move |monitor: &SharedMonitor| {
             let reserve_bytes = lock.space()?.reserve_bytes(reserve_bytes);
             let now = (this.now)();
-            let room = Room {
+            let room = SpaceReclaimer {
                 repository: &lock,
                 monitor,
                 given_up: &|removal| {
                     (this.on_event)(match removal.is_history {
-                        true => RunEvent::HistoryRemovedForSpace(removal.clone()),
-                        false => RunEvent::GivenUp(removal.clone()),
+                        true => BackupRunEvent::HistoryRemovedForSpace(removal.clone()),
+                        false => BackupRunEvent::GivenUp(removal.clone()),
                     });
                 },
-                shortened: &|since| (this.on_event)(RunEvent::ChangesRemovedForSpace(since)),
-                failed: &|problem| (this.on_event)(RunEvent::RemovalFailed(problem)),
+                shortened: &|since| (this.on_event)(BackupRunEvent::ChangesRemovedForSpace(since)),
+                failed: &|problem| (this.on_event)(BackupRunEvent::RemovalFailed(problem)),
                 now,
                 candidates: Default::default(),
             };
-            room.make(needed_bytes, reserve_bytes)?;
+            room.ensure_free(needed_bytes, reserve_bytes)?;
             let (staging, sequence) = lock.begin(now)?;
             let space = SpaceGuard {
                 repository: this.repository.clone(),
@@ -227,29 +239,32 @@ impl Runner {
             })
         };
         self.disk
-            .run_watched("freeing space", &self.monitor, making_room)
+            .run_with_progress("freeing space", &self.monitor, making_room)
             .await?
     }
 
     /// Frees space, takes and verifies a snapshot, and writes everything but the metadata.
-    async fn make(
+    async fn stage_backup(
         &self,
-        settings: &RunSettings,
-        begun: Begun,
-    ) -> Result<(Staging, Files, Record), RunError> {
+        settings: &BackupRunSettings,
+        begun: RunContext,
+    ) -> Result<(StagingDir, StagingPaths, BackupMetadata), BackupRunError> {
         let all_bytes = needed_bytes(begun.status.db_bytes);
-        let base = self.base(settings, &begun, all_bytes).await?;
+        let base = self.find_base(settings, &begun, all_bytes).await?;
         let mut needed_bytes = match base {
-            Some(_) => needed_if_shared_bytes(begun.status.db_bytes),
+            Some(_) => incremental_needed_bytes(begun.status.db_bytes),
             None => all_bytes,
         };
         loop {
             // The temporary file of a defragmentation must not cause backups to be removed.
-            self.wait_until_over(&begun.defragmentation).await?;
+            self.wait_for_defragmentation(&begun.defragmentation)
+                .await?;
             let free_bytes = self.free_bytes().await?;
-            let place = self.begin(settings, &begun.lock, needed_bytes).await?;
-            let files = Files::of(&place.staging);
-            let making = Making {
+            let place = self
+                .create_run_dir(settings, &begun.lock, needed_bytes)
+                .await?;
+            let files = StagingPaths::new(&place.staging);
+            let making = SnapshotAttempt {
                 settings,
                 begun: &begun,
                 files: &files,
@@ -257,8 +272,12 @@ impl Runner {
                 sequence: place.sequence,
                 space: &place.space,
             };
-            let error = match self.prove_any(&making).await {
-                Ok(proven) => return self.complete(settings, begun, place, files, proven).await,
+            let error = match self.snapshot_with_retry(&making).await {
+                Ok(proven) => {
+                    return self
+                        .finish_staging(settings, begun, place, files, proven)
+                        .await;
+                }
                 Err(error) => error,
             };
             self.discard(place.staging).await;
@@ -271,7 +290,7 @@ impl Runner {
         }
     }
 
-    async fn free_bytes(&self) -> Result<u64, RunError> {
+    async fn free_bytes(&self) -> Result<u64, BackupRunError> {
         let repository = self.repository.clone();
         let asking = move || repository.space().map(|space| space.free_bytes);
         Ok(self.disk.run("checking free space", asking).await??)
@@ -279,20 +298,20 @@ impl Runner {
 
     /// Waits for the filesystem to release the space of a discarded attempt. Space that is still
     /// missing after the timeout is assumed to be in use by others.
-    async fn wait_until_free(&self, free_bytes: u64) -> Result<(), RunError> {
+    async fn wait_until_free(&self, free_bytes: u64) -> Result<(), BackupRunError> {
         let enough = free_bytes / 100 * 95;
-        let deadline = Instant::now() + FREED_WITHIN;
+        let deadline = Instant::now() + RECLAIM_TIMEOUT;
         while self.free_bytes().await? < enough && Instant::now() < deadline {
             if self.monitor.advance(0).is_break() {
-                return Err(RunError::Stopped);
+                return Err(BackupRunError::Stopped);
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
 
     /// Removes a staging directory. If the disk hangs, the next run removes it.
-    async fn discard(&self, staging: Staging) {
+    async fn discard(&self, staging: StagingDir) {
         let discard = move || staging.discard();
         let _ = self
             .disk
@@ -300,26 +319,31 @@ impl Runner {
             .await;
     }
 
-    async fn complete(
+    async fn finish_staging(
         &self,
-        settings: &RunSettings,
-        begun: Begun,
+        settings: &BackupRunSettings,
+        begun: RunContext,
         place: RunDir,
-        files: Files,
-        proven: Proven,
-    ) -> Result<(Staging, Files, Record), RunError> {
+        files: StagingPaths,
+        proven: VerifiedSnapshot,
+    ) -> Result<(StagingDir, StagingPaths, BackupMetadata), BackupRunError> {
         let (settings, others) = (settings.clone(), files.clone());
         let (space, now) = (place.space.clone(), self.now);
         drop(begun);
         let written = self
             .disk
-            .run_watched(
+            .run_with_progress(
                 "writing the remaining backup files",
                 &self.monitor,
-                move |monitor| write_other_files(&settings, &others, &space, proven, now, monitor),
+                move |monitor| {
+                    write_hashes_and_archive(&settings, &others, &space, proven, now, monitor)
+                },
             )
             .await;
-        match written.map_err(RunError::from).and_then(|record| record) {
+        match written
+            .map_err(BackupRunError::from)
+            .and_then(|record| record)
+        {
             Ok(record) => Ok((place.staging, files, record)),
             Err(error) => {
                 self.discard(place.staging).await;
@@ -329,57 +353,63 @@ impl Runner {
     }
 
     /// Takes and verifies a snapshot, retrying after any defragmentation that interrupts it.
-    async fn prove_any(&self, place: &Making<'_>) -> Result<Proven, RunError> {
+    async fn snapshot_with_retry(
+        &self,
+        place: &SnapshotAttempt<'_>,
+    ) -> Result<VerifiedSnapshot, BackupRunError> {
         let defragmentation = &place.begun.defragmentation;
         loop {
-            let proven = self.prove_one(place).await;
+            let proven = self.snapshot_from_configured_source(place).await;
             let is_interrupted = match &proven {
-                Err(RunError::Defragmentation) => true,
-                Err(RunError::Member(_)) => defragmentation.is_running().await,
+                Err(BackupRunError::Defragmentation) => true,
+                Err(BackupRunError::Member(_)) => defragmentation.is_running().await,
                 _ => false,
             };
             if !is_interrupted {
                 return proven;
             }
-            place.files.clear(&self.disk).await?;
-            self.wait_until_over(defragmentation).await?;
+            place.files.remove_snapshot(&self.disk).await?;
+            self.wait_for_defragmentation(defragmentation).await?;
         }
     }
 
-    async fn prove_one(&self, place: &Making<'_>) -> Result<Proven, RunError> {
+    async fn snapshot_from_configured_source(
+        &self,
+        place: &SnapshotAttempt<'_>,
+    ) -> Result<VerifiedSnapshot, BackupRunError> {
         const REQUESTED: &str = "set by --source or by the annotation";
         let reason = match place.settings.source {
             None => "the default",
-            Some(SnapshotSource::File) if place.begun.status.db_bytes < SMALLEST_DB_BYTES => {
+            Some(SnapshotSource::File) if place.begun.status.db_bytes < MIN_DB_BYTES => {
                 "the database is too small to be read from its file"
             }
-            Some(SnapshotSource::File) => return self.by_file(place, REQUESTED).await,
+            Some(SnapshotSource::File) => return self.snapshot_from_file(place, REQUESTED).await,
             Some(_) => REQUESTED,
         };
-        self.by_stream(place, reason.into()).await
+        self.snapshot_from_stream(place, reason.into()).await
     }
 
     /// Finds the backup with which the new one can share pages.
-    async fn base(
+    async fn find_base(
         &self,
-        settings: &RunSettings,
-        begun: &Begun,
+        settings: &BackupRunSettings,
+        begun: &RunContext,
         all_bytes: u64,
-    ) -> Result<Option<Arc<Base>>, RunError> {
+    ) -> Result<Option<Arc<BaseSnapshot>>, BackupRunError> {
         let (status, this) = (begun.status.clone(), self.clone());
         let reserve_bytes = settings.reserve_bytes;
         let finding = move || {
             let has_room = this
                 .repository
                 .space()?
-                .has_room_for(all_bytes, reserve_bytes);
+                .has_space_for(all_bytes, reserve_bytes);
             // A disk can retry a bad sector for minutes, and every run would read it again.
-            if this.has_hung && has_room && can_share(this.repository.root()) {
+            if this.has_hung && has_room && may_support_reflinks(this.repository.root()) {
                 let problem = "the disk was unresponsive during the previous backup";
-                (this.on_event)(RunEvent::SharesNothing(problem.into()));
+                (this.on_event)(BackupRunEvent::SharesNothing(problem.into()));
                 return Ok(None);
             }
-            Base::of(&this.repository, &status, has_room, &*this.on_event)
+            BaseSnapshot::find(&this.repository, &status, has_room, &*this.on_event)
         };
         let found = self
             .disk
@@ -388,34 +418,45 @@ impl Runner {
         Ok(found.map(Arc::new))
     }
 
-    async fn by_stream(&self, place: &Making<'_>, reason: String) -> Result<Proven, RunError> {
+    async fn snapshot_from_stream(
+        &self,
+        place: &SnapshotAttempt<'_>,
+        reason: String,
+    ) -> Result<VerifiedSnapshot, BackupRunError> {
         let source = StreamSource {
             member: &place.begun.member,
             expected_bytes: place.begun.status.db_bytes,
             defragmentation: &place.begun.defragmentation,
         };
-        self.prove(place, &source, reason).await
+        self.take_and_verify(place, &source, reason).await
     }
 
     /// Waits until etcd is not defragmenting, since it would not respond or would block on the
     /// stream.
-    async fn wait_until_over(&self, defragmentation: &Defragmentation) -> Result<(), RunError> {
+    async fn wait_for_defragmentation(
+        &self,
+        defragmentation: &DefragmentationDetector,
+    ) -> Result<(), BackupRunError> {
         let mut is_reported = false;
         while defragmentation.is_running().await {
             if !std::mem::replace(&mut is_reported, true) {
-                (self.on_event)(RunEvent::Defragmentation);
+                (self.on_event)(BackupRunEvent::Defragmentation);
             }
             if self.monitor.advance(0).is_break() {
-                return Err(RunError::Stopped);
+                return Err(BackupRunError::Stopped);
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
 
-    async fn by_file(&self, place: &Making<'_>, reason: &str) -> Result<Proven, RunError> {
+    async fn snapshot_from_file(
+        &self,
+        place: &SnapshotAttempt<'_>,
+        reason: &str,
+    ) -> Result<VerifiedSnapshot, BackupRunError> {
         let data_dir = place.settings.data_dir.as_ref();
-        let data_dir = data_dir.ok_or_else(|| RunError::UnusableFile {
+        let data_dir = data_dir.ok_or_else(|| BackupRunError::UnusableFile {
             db: DB_FILE.into(),
             problem: "the member's data directory is unknown; specify it with --data-dir".into(),
         })?;
@@ -426,17 +467,17 @@ impl Runner {
             db_bytes: place.begun.status.db_bytes,
             defragmentation: &place.begun.defragmentation,
         };
-        self.prove(place, &source, reason.into()).await
+        self.take_and_verify(place, &source, reason.into()).await
     }
 
     /// Takes a snapshot from `source` and verifies it.
-    async fn prove<S: Source>(
+    async fn take_and_verify<S: SnapshotProvider>(
         &self,
-        place: &Making<'_>,
+        place: &SnapshotAttempt<'_>,
         source: &S,
         source_reason: String,
-    ) -> Result<Proven, RunError> {
-        let Making {
+    ) -> Result<VerifiedSnapshot, BackupRunError> {
+        let SnapshotAttempt {
             settings,
             begun,
             files,
@@ -444,7 +485,7 @@ impl Runner {
             sequence,
             space,
         } = *place;
-        files.clear(&self.disk).await?;
+        files.remove_snapshot(&self.disk).await?;
         let disk = &self.disk;
         let mut took = begun.took.clone();
         let mut warnings = begun.warnings.clone();
@@ -453,16 +494,18 @@ impl Runner {
             .await?;
         took.end(S::KIND.name());
         if let Some(problem) = &taken.written.shares_nothing {
-            (self.on_event)(RunEvent::SharesNothing(problem.clone()));
+            (self.on_event)(BackupRunEvent::SharesNothing(problem.clone()));
         }
         let shared = taken.written.shared.as_ref();
         if let Some((shared, problem)) = shared.and_then(|all| Some((all, all.damage.clone()?))) {
             let name = shared.with.clone();
-            (self.on_event)(RunEvent::DamagedBase { name, problem });
+            (self.on_event)(BackupRunEvent::DamagedBase { name, problem });
         }
 
-        let limited: SharedMonitor =
-            Arc::new(Limited::new(self.monitor.clone(), settings.max_bytes_per_s));
+        let limited: SharedMonitor = Arc::new(ThrottledMonitor::new(
+            self.monitor.clone(),
+            settings.max_bytes_per_s,
+        ));
         let (path, written, data_bytes) = (
             files.snapshot.clone(),
             taken.written.clone(),
@@ -471,25 +514,25 @@ impl Runner {
         let reading = move |monitor: &SharedMonitor| {
             read_back_and_check(&path, data_bytes, &written, monitor)
         };
-        let Checked {
+        let SnapshotCheckOutcome {
             read_back,
             summary,
             incomplete,
             not_restorable,
         } = disk
-            .run_watched("reading back the snapshot", &limited, reading)
+            .run_with_progress("reading back the snapshot", &limited, reading)
             .await??;
         if let Some(agreed) = begun.agreed
             && summary.current_revision < agreed
         {
-            return Err(RunError::Behind {
+            return Err(BackupRunError::Behind {
                 found: summary.current_revision,
                 agreed,
             });
         }
         took.end("verify");
 
-        let comparison = DailyComparison {
+        let comparison = DailyHashCheck {
             disk,
             repository: &begun.lock,
             member: &begun.member,
@@ -504,20 +547,22 @@ impl Runner {
         };
         let compared = comparison.run().await?;
         if incomplete.is_none() {
-            let counting = Counting {
-                logbook: Logbook::of(&self.repository),
+            let counting = ResourceCounter {
+                logbook: Logbook::for_repository(&self.repository),
                 snapshot: files.snapshot.clone(),
                 data_bytes,
                 summary: summary.clone(),
                 now: begun.started_at,
             };
             if let Some(problem) = counting.run(disk, &limited).await {
-                (self.on_event)(RunEvent::LogbookFailed(problem));
+                (self.on_event)(BackupRunEvent::LogbookFailed(problem));
             }
         }
         let checked = files.snapshot.clone();
-        disk.run("finishing verification", move || forget(&checked))
-            .await?;
+        disk.run("finishing verification", move || {
+            evict_from_page_cache(&checked)
+        })
+        .await?;
         warnings.extend(compared.warning);
         let mut verified = taken.verified.clone();
         verified.push(Level::Structure);
@@ -528,7 +573,7 @@ impl Runner {
             verified.push(Level::Member);
             took.end("member");
         }
-        Ok(Proven {
+        Ok(VerifiedSnapshot {
             sequence,
             source: S::KIND,
             source_reason,
@@ -551,37 +596,37 @@ impl Runner {
     /// Publishes the backup under its final name, then applies retention.
     fn publish(
         &self,
-        staging: Staging,
-        files: &Files,
-        mut record: Record,
-        lock: &Locked,
-        keep: Keep,
+        staging: StagingDir,
+        files: &StagingPaths,
+        mut record: BackupMetadata,
+        lock: &LockedRepository,
+        keep: RetentionConfig,
         monitor: &SharedMonitor,
-    ) -> Result<Finished, RunError> {
+    ) -> Result<PublishedBackup, BackupRunError> {
         let progress = || {
             let _ = monitor.advance(0);
         };
-        let on_damage = |name, problem| (self.on_event)(RunEvent::Damaged { name, problem });
+        let on_damage = |name, problem| (self.on_event)(BackupRunEvent::Damaged { name, problem });
         let new = (staging.name(), files.snapshot.as_path());
         // If the other backups are unreadable, the next backup determines the incarnation.
-        let life = lock.life_of(&record, new, &progress, &on_damage);
+        let life = lock.determine_incarnation(&record, new, &progress, &on_damage);
         record.life = life.ok().flatten();
         match lock.register(&record) {
             Ok(id) => record.repository_id = Some(id),
             Err(error) => record.warnings.push(error.to_string()),
         }
-        write_record(files, &record)?;
+        write_backup_metadata(files, &record)?;
         let path = staging.publish()?;
-        if let Some(event) = began_again(lock, &record) {
+        if let Some(event) = detect_new_incarnation(lock, &record) {
             (self.on_event)(event);
         }
-        let pruned = match record.flaw() {
+        let pruned = match record.source_defect() {
             Some(_) => prune_flawed(lock, &record),
             None => prune(lock, keep, Some(&record.origin), &**monitor),
         };
-        for event in events(pruned) {
+        for event in prune_events(pruned) {
             (self.on_event)(event);
         }
-        Ok(Finished { path, record })
+        Ok(PublishedBackup { path, record })
     }
 }

@@ -1,13 +1,13 @@
 //! Defines the settings of a backup run.
 
-use etcd_client::Connection;
+use etcd_client::ConnectionConfig;
 use kubernetes_objects::encryption::EncryptedResources;
 use policy::metadata::{SnapshotSource, Trigger};
 use std::path::PathBuf;
 
 #[derive(Clone)]
-pub struct RunSettings {
-    pub connection: Connection,
+pub struct BackupRunSettings {
+    pub connection: ConnectionConfig,
     /// The member's metrics URLs. Empty if it serves metrics on its client port.
     pub metrics_urls: Vec<String>,
     /// Who requested the backup: the name of a `Backup`, or `on-demand`.

@@ -8,15 +8,15 @@
 //! A hole is punched before a changed page is written. On XFS, 60 backups with 23 MiB of changes
 //! took 30 MiB this way, and 730 MiB without holes.
 
-use super::error::{RunError, write_error};
+use super::error::{BackupRunError, write_error};
 use super::space_guard::{SPACE_CHECK_BYTES, SpaceGuard};
-use crate::base_snapshot::{Base, can_share};
-use crate::reclaim::other_files_bytes;
+use crate::base_snapshot::{BaseSnapshot, may_support_reflinks};
+use crate::reclaim::hashes_and_archive_bytes;
 use disk::durable_file;
-use disk::durable_file::SYNCED_EVERY_BYTES;
+use disk::durable_file::SYNC_INTERVAL_BYTES;
 use etcd_file::ReadAt;
 use repository::directory::block_hashes;
-use repository::directory::block_hashes::{BLOCK_BYTES, Hashes};
+use repository::directory::block_hashes::{BLOCK_BYTES, BlockHashes};
 use rustix::fs::Advice;
 use std::fs::File;
 use std::ops::Range;
@@ -28,19 +28,19 @@ const PAGE_BYTES: usize = 4096;
 /// Up to this many unchanged pages between changed ones are rewritten, to limit fragmentation.
 const SMALL_GAP_PAGES: usize = 2;
 /// The amount of data that is compared and written at once. Must be a multiple of the block size.
-const PIECE_BYTES: usize = 8 * BLOCK_BYTES;
+const CHUNK_BYTES: usize = 8 * BLOCK_BYTES;
 
 pub(crate) struct SnapshotWriter {
     path: PathBuf,
     file: File,
-    cloned: Option<Cloned>,
+    cloned: Option<ClonedBase>,
     /// Why the base could not be cloned.
     not_cloned: Option<String>,
     space: SpaceGuard,
     piece: Vec<u8>,
     /// The file offset of `piece`.
     at: u64,
-    hashes: block_hashes::Hasher,
+    hashes: block_hashes::BlockHasher,
     written_blocks: Vec<Range<usize>>,
     changed_bytes: u64,
     unsynced_bytes: u64,
@@ -48,8 +48,8 @@ pub(crate) struct SnapshotWriter {
 }
 
 /// The base that the new file was cloned from.
-struct Cloned {
-    base: Arc<Base>,
+struct ClonedBase {
+    base: Arc<BaseSnapshot>,
     /// The contents of the base's `blocks.b3`.
     hashes: Vec<u8>,
     /// The chunk of the base that is being compared.
@@ -58,18 +58,18 @@ struct Cloned {
 }
 
 /// A snapshot file that has been written and synced.
-pub(crate) struct Written {
+pub(crate) struct WrittenSnapshot {
     pub(crate) file_bytes: u64,
     /// The contents of `blocks.b3`.
     pub(crate) blocks: Vec<u8>,
     /// The blocks that were written. All others were read from disk and compared.
     pub(crate) written_blocks: Vec<Range<usize>>,
-    pub(crate) shared: Option<Shared>,
+    pub(crate) shared: Option<PageSharing>,
     /// Why the base could not be cloned. `None` if the filesystem lacks reflinks.
     pub(crate) shares_nothing: Option<String>,
 }
 
-pub(crate) struct Shared {
+pub(crate) struct PageSharing {
     /// The name of the base backup.
     pub(crate) with: String,
     pub(crate) changed_bytes: u64,
@@ -82,21 +82,21 @@ impl SnapshotWriter {
     pub(crate) fn create(
         path: &Path,
         expected_bytes: u64,
-        base: Option<Arc<Base>>,
+        base: Option<Arc<BaseSnapshot>>,
         space: SpaceGuard,
-    ) -> Result<Self, RunError> {
+    ) -> Result<Self, BackupRunError> {
         let file = durable_file::create(path).map_err(write_error(path))?;
         let mut cloned = None;
         let mut not_cloned = None;
         let has_base = base.is_some();
         if let Some(base) = base {
             let hashes = base.block_hashes();
-            let is_cloned = durable_file::clone_from(&file, &base.snapshot);
+            let is_cloned = durable_file::try_reflink(&file, &base.snapshot);
             match hashes.and_then(|hashes| Ok(is_cloned?.then_some(hashes))) {
                 Ok(Some(hashes)) => {
                     // Disable readahead, because etcd may be waiting for the same disk.
                     let _ = rustix::fs::fadvise(&file, 0, None, Advice::Random);
-                    cloned = Some(Cloned {
+                    cloned = Some(ClonedBase {
                         base,
                         hashes,
                         buf: Vec::new(),
@@ -117,8 +117,8 @@ impl SnapshotWriter {
                 space.check_for(expected_bytes)?;
             }
             // Preallocate: later backups clone this file, and each extent slows that down.
-            if expected_bytes > 0 && path.parent().is_some_and(can_share) {
-                durable_file::reserve(&file, expected_bytes).map_err(write_error(path))?;
+            if expected_bytes > 0 && path.parent().is_some_and(may_support_reflinks) {
+                durable_file::preallocate(&file, expected_bytes).map_err(write_error(path))?;
             }
         }
         Ok(SnapshotWriter {
@@ -127,9 +127,9 @@ impl SnapshotWriter {
             cloned,
             not_cloned,
             space,
-            piece: Vec::with_capacity(PIECE_BYTES),
+            piece: Vec::with_capacity(CHUNK_BYTES),
             at: 0,
-            hashes: block_hashes::Hasher::default(),
+            hashes: block_hashes::BlockHasher::default(),
             written_blocks: Vec::new(),
             changed_bytes: 0,
             unsynced_bytes: 0,
@@ -137,21 +137,21 @@ impl SnapshotWriter {
         })
     }
 
-    pub(crate) fn write(&mut self, mut bytes: &[u8]) -> Result<(), RunError> {
+    pub(crate) fn write(&mut self, mut bytes: &[u8]) -> Result<(), BackupRunError> {
         while !bytes.is_empty() {
             // Full chunks bypass the buffer.
             if self.piece.is_empty()
-                && let Some((piece, later)) = bytes.split_at_checked(PIECE_BYTES)
+                && let Some((piece, later)) = bytes.split_at_checked(CHUNK_BYTES)
             {
-                self.write_piece(piece)?;
+                self.write_chunk(piece)?;
                 bytes = later;
                 continue;
             }
-            let missing = PIECE_BYTES - self.piece.len();
+            let missing = CHUNK_BYTES - self.piece.len();
             let (now, later) = bytes.split_at(missing.min(bytes.len()));
             self.piece.extend_from_slice(now);
-            if self.piece.len() == PIECE_BYTES {
-                self.end_piece()?;
+            if self.piece.len() == CHUNK_BYTES {
+                self.flush_chunk()?;
             }
             bytes = later;
         }
@@ -159,9 +159,9 @@ impl SnapshotWriter {
     }
 
     /// Writes the remaining data and syncs the file.
-    pub(crate) fn finish(mut self) -> Result<Written, RunError> {
+    pub(crate) fn finish(mut self) -> Result<WrittenSnapshot, BackupRunError> {
         if !self.piece.is_empty() {
-            self.end_piece()?;
+            self.flush_chunk()?;
         }
         let path = self.path.as_path();
         let file_bytes = self.at;
@@ -169,13 +169,13 @@ impl SnapshotWriter {
         durable_file::set_len(&self.file, file_bytes).map_err(write_error(path))?;
         durable_file::sync(&self.file).map_err(write_error(path))?;
         // The block hashes and the archive still have to fit.
-        self.space.check_for(other_files_bytes(file_bytes))?;
+        self.space.check_for(hashes_and_archive_bytes(file_bytes))?;
         let changed_bytes = self.changed_bytes;
-        Ok(Written {
+        Ok(WrittenSnapshot {
             file_bytes,
             blocks: self.hashes.finish(),
             written_blocks: self.written_blocks,
-            shared: self.cloned.map(|cloned| Shared {
+            shared: self.cloned.map(|cloned| PageSharing {
                 with: cloned.base.name().into(),
                 changed_bytes,
                 damage: cloned.damage,
@@ -184,22 +184,22 @@ impl SnapshotWriter {
         })
     }
 
-    fn end_piece(&mut self) -> Result<(), RunError> {
+    fn flush_chunk(&mut self) -> Result<(), BackupRunError> {
         let mut piece = std::mem::take(&mut self.piece);
-        self.write_piece(&piece)?;
+        self.write_chunk(&piece)?;
         piece.clear();
         self.piece = piece;
         Ok(())
     }
 
-    fn write_piece(&mut self, piece: &[u8]) -> Result<(), RunError> {
+    fn write_chunk(&mut self, piece: &[u8]) -> Result<(), BackupRunError> {
         let old = match &mut self.cloned {
             Some(cloned) => cloned.read(&self.file, self.at, piece.len()),
             None => &[],
         };
-        let runs = runs(piece, old);
+        let runs = changed_ranges(piece, old);
         let write = match self.cloned {
-            Some(_) => durable_file::write_over_shared,
+            Some(_) => durable_file::overwrite_reflinked,
             None => durable_file::write_at,
         };
         for (start, end) in &runs {
@@ -211,7 +211,7 @@ impl SnapshotWriter {
         }
         self.hash(piece, &runs);
         self.unchecked_bytes += piece.len() as u64;
-        if self.unsynced_bytes >= SYNCED_EVERY_BYTES {
+        if self.unsynced_bytes >= SYNC_INTERVAL_BYTES {
             self.unsynced_bytes = 0;
             durable_file::sync_data(&self.file).map_err(write_error(&self.path))?;
         }
@@ -233,9 +233,9 @@ impl SnapshotWriter {
                 .any(|(from, to)| *from < start + block.len() && start < *to);
             let known = self.cloned.as_mut().and_then(|cloned| {
                 if is_written {
-                    cloned.examine(index, start);
+                    cloned.check_block(index, start);
                 }
-                cloned.hash_of_block(index, block.len())
+                cloned.block_hash(index, block.len())
             });
             match known {
                 Some(hash) if !is_written => self.hashes.add_block(hash, block.len()),
@@ -251,7 +251,7 @@ impl SnapshotWriter {
     }
 }
 
-impl Cloned {
+impl ClonedBase {
     /// Reads the base's data through the clone, which is not in the page cache yet. Returns fewer
     /// bytes at the end of the base, and none on a read error.
     fn read(&mut self, file: &File, at: u64, most: usize) -> &[u8] {
@@ -268,18 +268,18 @@ impl Cloned {
 
     /// Returns the base's hash for a block. Returns `None` past the end, or if the length differs,
     /// which only the last block's can.
-    fn hash_of_block(&self, index: usize, bytes: usize) -> Option<[u8; 32]> {
-        let hashes = Hashes::parse(&self.hashes).ok()?;
-        let hash = hashes.of_block(index as u64)?;
-        let place = hashes.place(index);
+    fn block_hash(&self, index: usize, bytes: usize) -> Option<[u8; 32]> {
+        let hashes = BlockHashes::parse(&self.hashes).ok()?;
+        let hash = hashes.block_hash(index as u64)?;
+        let place = hashes.byte_range(index);
         (place.end - place.start == bytes as u64).then_some(hash)
     }
 
     /// Records corruption if the base's block at offset `start` of the buffer fails its hash.
-    fn examine(&mut self, index: usize, start: usize) {
+    fn check_block(&mut self, index: usize, start: usize) {
         let old = self.buf.get(start..).unwrap_or_default();
         let old = old.get(..BLOCK_BYTES).unwrap_or(old);
-        let known = self.hash_of_block(index, old.len());
+        let known = self.block_hash(index, old.len());
         if known.is_some_and(|known| known != *blake3::hash(old).as_bytes()) {
             let from = index * BLOCK_BYTES;
             let problem = format!("{from} to {}", from + old.len());
@@ -289,12 +289,15 @@ impl Cloned {
 }
 
 /// Returns the byte ranges of the pages that differ.
-fn runs(new: &[u8], old: &[u8]) -> Vec<(usize, usize)> {
+fn changed_ranges(new: &[u8], old: &[u8]) -> Vec<(usize, usize)> {
     let mut runs: Vec<(usize, usize)> = Vec::new();
     for (number, page) in new.chunks(PAGE_BYTES).enumerate() {
         let start = number * PAGE_BYTES;
         let end = start + page.len();
-        if old.get(start..end).is_some_and(|old| is_equal(page, old)) {
+        if old
+            .get(start..end)
+            .is_some_and(|old| pages_equal(page, old))
+        {
             continue;
         }
         match runs.last_mut() {
@@ -307,7 +310,7 @@ fn runs(new: &[u8], old: &[u8]) -> Vec<(usize, usize)> {
 
 /// Compares two pages in short chunks. Comparing long slices calls `memcmp`, which goes byte by
 /// byte in the C library of the release binary.
-fn is_equal(one: &[u8], other: &[u8]) -> bool {
+fn pages_equal(one: &[u8], other: &[u8]) -> bool {
     let ((one, end), (other, other_end)) = (one.as_chunks::<32>(), other.as_chunks::<32>());
     one.len() == other.len()
         && end == other_end
@@ -319,17 +322,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_pages_that_differ_are_written_in_few_pieces() {
+    fn changed_ranges_merge_small_gaps() {
         let old = vec![0u8; 16 * PAGE_BYTES];
         let mut new = old.clone();
-        assert_eq!(runs(&new, &old), []);
+        assert_eq!(changed_ranges(&new, &old), []);
         for page in [1, 2, 5, 9] {
             new[page * PAGE_BYTES + 7] = 1;
         }
         let pages = |start: usize, end: usize| (start * PAGE_BYTES, end * PAGE_BYTES);
-        assert_eq!(runs(&new, &old), [pages(1, 6), pages(9, 10)]);
+        assert_eq!(changed_ranges(&new, &old), [pages(1, 6), pages(9, 10)]);
         // The base ends within the chunk.
-        assert_eq!(runs(&old, &old[..10 * PAGE_BYTES + 32]), [pages(10, 16)]);
-        assert_eq!(runs(&old[..PAGE_BYTES + 32], &old), []);
+        assert_eq!(
+            changed_ranges(&old, &old[..10 * PAGE_BYTES + 32]),
+            [pages(10, 16)]
+        );
+        assert_eq!(changed_ranges(&old[..PAGE_BYTES + 32], &old), []);
     }
 }

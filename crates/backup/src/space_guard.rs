@@ -1,6 +1,6 @@
 //! Protects the free space reserve while a backup is written.
 
-use super::error::RunError;
+use super::error::BackupRunError;
 use repository::directory::Repository;
 
 /// The number of bytes between two free space checks.
@@ -13,15 +13,15 @@ pub(crate) struct SpaceGuard {
 }
 
 impl SpaceGuard {
-    pub(crate) fn check(&self) -> Result<(), RunError> {
+    pub(crate) fn check(&self) -> Result<(), BackupRunError> {
         self.check_for(0)
     }
 
     /// Fails if writing `needed_bytes` would use up part of the reserve.
-    pub(crate) fn check_for(&self, needed_bytes: u64) -> Result<(), RunError> {
+    pub(crate) fn check_for(&self, needed_bytes: u64) -> Result<(), BackupRunError> {
         let free_bytes = self.repository.space()?.free_bytes;
         if free_bytes < self.reserve_bytes.saturating_add(needed_bytes) {
-            return Err(RunError::InsufficientSpace {
+            return Err(BackupRunError::InsufficientSpace {
                 free_bytes,
                 needed_bytes: needed_bytes.max(SPACE_CHECK_BYTES),
                 reserve_bytes: self.reserve_bytes,

@@ -1,7 +1,7 @@
 //! Stops work after a signal.
 
-use crate::RunError;
-use disk::progress::Monitor;
+use crate::BackupRunError;
+use disk::progress::ProgressMonitor;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -55,15 +55,15 @@ impl Stop {
     /// Runs until the end, or until a signal to stop and a moment in which the run can end by itself.
     pub async fn or_end<T>(
         &self,
-        run: impl Future<Output = Result<T, RunError>>,
-    ) -> Result<T, RunError> {
+        run: impl Future<Output = Result<T, BackupRunError>>,
+    ) -> Result<T, BackupRunError> {
         let stopped = async {
             self.wait().await;
             tokio::time::sleep(STOP_WITHIN).await;
         };
         tokio::select! {
             made = run => made,
-            () = stopped => Err(RunError::Stopped),
+            () = stopped => Err(BackupRunError::Stopped),
         }
     }
 
@@ -79,7 +79,7 @@ impl Stop {
 /// Ends work after a signal to stop. Progress goes to the inner monitor.
 pub struct UntilStopped<M>(pub Stop, pub M);
 
-impl<M: Monitor> Monitor for UntilStopped<M> {
+impl<M: ProgressMonitor> ProgressMonitor for UntilStopped<M> {
     fn step(&self, name: &'static str, total_bytes: u64) {
         self.1.step(name, total_bytes);
     }

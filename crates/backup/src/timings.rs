@@ -4,21 +4,21 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 #[derive(Clone)]
-pub(super) struct Steps {
+pub(super) struct StepTimings {
     since: Instant,
     pub(super) took_ms: BTreeMap<String, u64>,
 }
 
-impl Default for Steps {
+impl Default for StepTimings {
     fn default() -> Self {
-        Steps {
+        StepTimings {
             since: Instant::now(),
             took_ms: BTreeMap::new(),
         }
     }
 }
 
-impl Steps {
+impl StepTimings {
     pub(super) fn end(&mut self, step: &str) {
         let took_ms = self
             .since

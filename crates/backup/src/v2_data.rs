@@ -1,8 +1,8 @@
 //! Detects data in etcd's v2 store, which snapshots do not contain.
 
-use disk::Disk;
+use disk::DiskWatchdog;
 use disk::regular_file::read_small;
-use etcd_client::Connection;
+use etcd_client::ConnectionConfig;
 use etcd_client::v2_api::has_v2_keys;
 use etcd_file::raft::has_v2_data;
 use std::path::{Path, PathBuf};
@@ -13,11 +13,11 @@ const MAX_BYTES: u64 = 8 << 20;
 
 /// Queries the member for v2 keys, then checks its Raft snapshot. etcd 3.6 and later refuse to
 /// start with v2 data, so they are skipped.
-pub(super) async fn is_there(
+pub(super) async fn detect(
     version: String,
-    connection: Connection,
+    connection: ConnectionConfig,
     data_dir: Option<PathBuf>,
-    disk: Disk,
+    disk: DiskWatchdog,
 ) -> bool {
     let minor = version
         .split('.')
@@ -32,14 +32,14 @@ pub(super) async fn is_there(
     let Some(dir) = data_dir else {
         return false;
     };
-    let reading = move || is_in(&dir.join(SNAP_DIR));
+    let reading = move || raft_snapshot_has_v2_data(&dir.join(SNAP_DIR));
     disk.run("reading the Raft snapshot", reading)
         .await
         .unwrap_or(false)
 }
 
 /// Checks the newest intact Raft snapshot, which is the one that etcd would load.
-fn is_in(dir: &Path) -> bool {
+fn raft_snapshot_has_v2_data(dir: &Path) -> bool {
     let files = std::fs::read_dir(dir).into_iter().flatten();
     let paths = files.filter_map(|file| Some(file.ok()?.path()));
     let mut snapshots: Vec<_> = paths

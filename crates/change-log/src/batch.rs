@@ -1,15 +1,15 @@
 //! Collects the consecutive changes that become one segment. Changes from a database and from a
 //! watch both pass through a batch, so they produce the same records.
 
-use crate::Position;
-use crate::database::{Database, EdgeError, append_stored};
-use crate::key_index::{NewestRecord, Places};
-use crate::record::{Kind, Record};
-use crate::segment_header::{Head, LastRecord, Mark, Progress, VERSION};
+use crate::LogPosition;
+use crate::database::{IngestError, SourceDatabase, append_stored};
+use crate::key_index::{KeyIndex, NewestRecord};
+use crate::record::{LogRecord, LogRecordKind};
+use crate::segment_header::{LastRecord, RaftProgress, RevisionMark, SegmentHeader, VERSION};
 use crate::segment_name::IncarnationId;
 use crate::writer::SegmentWriter;
-use etcd_file::Failure;
-use etcd_file::bolt::Value;
+use etcd_file::FileAccessError;
+use etcd_file::bolt::ElementValue;
 use etcd_file::mvcc::{KeyValue, RecordKey, Revision};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
@@ -23,14 +23,14 @@ const ITEM_BYTES: usize = 2 * size_of::<Item>();
 /// One change in a batch. The ranges refer to `Batch::bytes`.
 struct Item {
     revision: Revision,
-    kind: Kind,
+    kind: LogRecordKind,
     stored: Range<usize>,
     key: Range<usize>,
 }
 
 /// Options for writing a segment.
 #[derive(Debug, Clone, Copy)]
-pub struct Writing<'w> {
+pub struct SegmentOptions<'w> {
     /// Keys with one of these prefixes are omitted.
     pub left_out: &'w [String],
     /// The zstd compression level.
@@ -38,35 +38,35 @@ pub struct Writing<'w> {
 }
 
 /// The header fields that the changes themselves do not determine.
-pub(crate) struct Origin {
+pub(crate) struct SegmentOrigin {
     pub(crate) life: IncarnationId,
-    pub(crate) marks: Vec<Mark>,
-    pub(crate) progress: Progress,
+    pub(crate) marks: Vec<RevisionMark>,
+    pub(crate) progress: RaftProgress,
 }
 
 /// Supplies the previous records and lease TTLs that a segment stores along with its changes.
-pub(crate) trait Lookup {
+pub(crate) trait BatchLookup {
     /// Returns the record that `key` had at `revision`, if it is still available.
     fn record(
         &mut self,
         key: &[u8],
         revision: Revision,
-    ) -> Result<Option<(Kind, Vec<u8>)>, EdgeError>;
+    ) -> Result<Option<(LogRecordKind, Vec<u8>)>, IngestError>;
 
     /// Returns the TTLs of these leases in seconds, omitting leases that no longer exist.
-    fn lease_ttls(&self, ids: &BTreeSet<i64>) -> Result<BTreeMap<i64, i64>, EdgeError>;
+    fn lease_ttls(&self, ids: &BTreeSet<i64>) -> Result<BTreeMap<i64, i64>, IngestError>;
 }
 
 pub(crate) struct Batch {
-    after: Position,
-    to: Position,
+    after: LogPosition,
+    to: LogPosition,
     bytes: Vec<u8>,
     items: Vec<Item>,
     last: LastRecord,
 }
 
 impl Batch {
-    pub(crate) fn new(after: Position) -> Self {
+    pub(crate) fn new(after: LogPosition) -> Self {
         Batch {
             after,
             to: after,
@@ -83,10 +83,10 @@ impl Batch {
     /// Reads as many changes after a position as fit in one segment, or returns `None` if there are
     /// none. Records are ordered by revision, so the cost does not depend on the database size.
     pub(crate) fn from_database(
-        database: &Database<'_>,
-        after: Position,
+        database: &SourceDatabase<'_>,
+        after: LogPosition,
         progress: etcd_file::Progress<'_>,
-    ) -> Result<Option<Self>, EdgeError> {
+    ) -> Result<Option<Self>, IngestError> {
         let Some(mut records) = database.records()? else {
             return Ok(None);
         };
@@ -96,7 +96,7 @@ impl Batch {
         while let Some(mut item) = records.next()? {
             let record = RecordKey::parse(item.key)?;
             if progress(item.value.len()).is_break() {
-                return Err(Failure::Cancelled.into());
+                return Err(FileAccessError::Cancelled.into());
             }
             if !batch.is_empty() {
                 if record.revision.main != batch.last.revision {
@@ -123,7 +123,7 @@ impl Batch {
         self.bytes.len() + self.items.len() * ITEM_BYTES
     }
 
-    pub(crate) fn to(&self) -> Position {
+    pub(crate) fn to(&self) -> LogPosition {
         self.to
     }
 
@@ -132,18 +132,18 @@ impl Batch {
         &mut self,
         revision: Revision,
         is_deletion: bool,
-        value: &mut Value<'_>,
-    ) -> Result<(), EdgeError> {
+        value: &mut ElementValue<'_>,
+    ) -> Result<(), IngestError> {
         let start = self.bytes.len();
         let kind = append_stored(value, is_deletion, &mut self.bytes)?;
         let stored = self.bytes.get(start..).unwrap_or_default();
-        let content = KeyValue::decode(&mut Value::whole(stored))?;
+        let content = KeyValue::decode(&mut ElementValue::from_slice(stored))?;
         self.last = LastRecord {
             revision: revision.main,
             sub: revision.sub,
             crc32c: crc32c::crc32c(stored),
         };
-        self.to = Position::at(revision);
+        self.to = LogPosition::at(revision);
         self.items.push(Item {
             revision,
             kind,
@@ -155,12 +155,12 @@ impl Batch {
 
     /// Records that the last change completes its revision.
     pub(crate) fn end_revision(&mut self) {
-        self.to = Position::end_of(self.last.revision);
+        self.to = LogPosition::end_of(self.last.revision);
     }
 
-    fn record(&self, item: &Item) -> Record<'_> {
+    fn record(&self, item: &Item) -> LogRecord<'_> {
         let part = |range: &Range<usize>| self.bytes.get(range.clone()).unwrap_or_default();
-        Record {
+        LogRecord {
             revision: item.revision,
             kind: item.kind,
             key: part(&item.key),
@@ -172,14 +172,14 @@ impl Batch {
     /// include it.
     pub(crate) fn write(
         mut self,
-        origin: Origin,
-        places: &mut Places<'_>,
-        lookup: &mut dyn Lookup,
-        writing: Writing<'_>,
+        origin: SegmentOrigin,
+        places: &mut KeyIndex<'_>,
+        lookup: &mut dyn BatchLookup,
+        writing: SegmentOptions<'_>,
         out: &mut dyn Write,
-    ) -> Result<Head, EdgeError> {
+    ) -> Result<SegmentHeader, IngestError> {
         let mut items = std::mem::take(&mut self.items);
-        items.sort_unstable_by_key(|item| self.record(item).order());
+        items.sort_unstable_by_key(|item| self.record(item).sort_key());
         let mut writer = SegmentWriter::new(out, writing.level)?;
         let mut without_base = 0;
         for of_key in items.chunk_by(|one, next| self.record(one).key == self.record(next).key) {
@@ -199,12 +199,12 @@ impl Batch {
             }
             let newest = NewestRecord {
                 revision: last.revision,
-                is_deletion: last.kind == Kind::Deletion,
+                is_deletion: last.kind == LogRecordKind::Deletion,
             };
             places.set(first.key, newest);
         }
         places.set_up_to(self.to);
-        let mut head = Head {
+        let mut head = SegmentHeader {
             version: VERSION,
             life: origin.life.number,
             cluster_id: format!("{:016x}", origin.life.cluster_id),
@@ -225,18 +225,19 @@ impl Batch {
 
 /// Writes the record that `next` replaced. Returns whether it was available.
 fn write_previous(
-    next: &Record<'_>,
-    places: &Places<'_>,
-    lookup: &mut dyn Lookup,
+    next: &LogRecord<'_>,
+    places: &KeyIndex<'_>,
+    lookup: &mut dyn BatchLookup,
     writer: &mut SegmentWriter<'_>,
-) -> Result<bool, EdgeError> {
+) -> Result<bool, IngestError> {
     let Some(place) = places.get(next.key)?.filter(|place| !place.is_deletion) else {
         return Ok(false);
     };
     let Some((kind, stored)) = lookup.record(next.key, place.revision)? else {
         return Ok(false);
     };
-    let record = Record::of(place.revision, false, &stored).map(|record| Record { kind, ..record });
+    let record =
+        LogRecord::parse(place.revision, false, &stored).map(|record| LogRecord { kind, ..record });
     let Some(record) = record.filter(|record| precedes(record, next)) else {
         return Ok(false);
     };
@@ -245,9 +246,9 @@ fn write_previous(
 }
 
 /// Returns whether `record` is the version of the same key immediately before `next`.
-fn precedes(record: &Record<'_>, next: &Record<'_>) -> bool {
-    let version = record.content().version;
+fn precedes(record: &LogRecord<'_>, next: &LogRecord<'_>) -> bool {
+    let version = record.key_value().version;
     record.key == next.key
-        && record.kind != Kind::Deletion
-        && (next.kind == Kind::Deletion || next.content().version == version + 1)
+        && record.kind != LogRecordKind::Deletion
+        && (next.kind == LogRecordKind::Deletion || next.key_value().version == version + 1)
 }

@@ -6,7 +6,7 @@
 //! needs no temporary file on the disk that etcd uses.
 
 use crate::error::SegmentError;
-use crate::record::{Record, RecordPlace};
+use crate::record::{LogRecord, RecordLocation};
 use crate::segment::{Segment, UNREADABLE_RECORD};
 
 /// Returns the largest window size at which all segments fit in the budget. Small segments leave
@@ -25,7 +25,7 @@ pub(crate) fn window_bytes(segments: &[&Segment<'_>], mut budget_bytes: usize) -
 }
 
 /// State shared by the windows of all segments.
-pub(crate) struct Shared {
+pub(crate) struct SharedBlockCache {
     prefix: Box<[u8]>,
     window_bytes: usize,
     /// The most recently decompressed block. `block_of` holds its segment index and block index.
@@ -33,9 +33,9 @@ pub(crate) struct Shared {
     block_of: Option<(usize, usize)>,
 }
 
-impl Shared {
+impl SharedBlockCache {
     pub(crate) fn new(prefix: &[u8], window_bytes: usize) -> Self {
-        Shared {
+        SharedBlockCache {
             prefix: prefix.into(),
             window_bytes,
             block: Vec::new(),
@@ -43,7 +43,7 @@ impl Shared {
         }
     }
 
-    fn load(&mut self, window: &Window<'_, '_>, block: usize) -> Result<(), SegmentError> {
+    fn load(&mut self, window: &SegmentWindow<'_, '_>, block: usize) -> Result<(), SegmentError> {
         let wanted = Some((window.index, block));
         if self.block_of != wanted {
             // Freed first, so that two blocks are never in memory.
@@ -56,53 +56,54 @@ impl Shared {
 }
 
 /// The location of the current record.
-enum Current {
-    InWindow(RecordPlace),
+enum CurrentRecord {
+    InWindow(RecordLocation),
     /// In the block with this index, because it is larger than the window.
-    InBlock(usize, RecordPlace),
+    InBlock(usize, RecordLocation),
 }
 
 /// A cursor over the records of one segment that have the prefix.
-pub(crate) struct Window<'s, 'f> {
+pub(crate) struct SegmentWindow<'s, 'f> {
     segment: &'s Segment<'f>,
     index: usize,
     /// Complete records, copied from a block.
     bytes: Vec<u8>,
-    current: Option<Current>,
+    current: Option<CurrentRecord>,
     /// The block, and the offset in it, of the first record after the window. `None` if there is
     /// none with the prefix.
     rest: Option<(usize, usize)>,
 }
 
-impl<'s, 'f> Window<'s, 'f> {
+impl<'s, 'f> SegmentWindow<'s, 'f> {
     /// Creates a cursor before the first record. `index` is unique among the users of `shared`.
-    pub(crate) fn new(segment: &'s Segment<'f>, index: usize, shared: &Shared) -> Self {
-        Window {
+    pub(crate) fn new(segment: &'s Segment<'f>, index: usize, shared: &SharedBlockCache) -> Self {
+        SegmentWindow {
             segment,
             index,
             bytes: Vec::new(),
             current: None,
-            rest: Some((segment.first_block_of(&shared.prefix), 0)),
+            rest: Some((segment.first_block_for(&shared.prefix), 0)),
         }
     }
 
     pub(crate) fn current<'r>(
         &'r self,
-        shared: &'r mut Shared,
-    ) -> Result<Option<Record<'r>>, SegmentError> {
+        shared: &'r mut SharedBlockCache,
+    ) -> Result<Option<LogRecord<'r>>, SegmentError> {
         Ok(match &self.current {
             None => None,
-            Some(Current::InWindow(place)) => place.record(&self.bytes),
-            Some(Current::InBlock(block, place)) => {
+            Some(CurrentRecord::InWindow(place)) => place.record(&self.bytes),
+            Some(CurrentRecord::InBlock(block, place)) => {
                 shared.load(self, *block)?;
                 place.record(&shared.block)
             }
         })
     }
 
-    pub(crate) fn advance(&mut self, shared: &mut Shared) -> Result<(), SegmentError> {
-        if let Some(Current::InWindow(place)) = self.current.take() {
-            self.current = RecordPlace::at(&self.bytes, place.end()).map(Current::InWindow);
+    pub(crate) fn advance(&mut self, shared: &mut SharedBlockCache) -> Result<(), SegmentError> {
+        if let Some(CurrentRecord::InWindow(place)) = self.current.take() {
+            self.current =
+                RecordLocation::at(&self.bytes, place.end()).map(CurrentRecord::InWindow);
         }
         while self.current.is_none() {
             let has_block = |(block, _): &(usize, usize)| *block < self.segment.block_count();
@@ -117,11 +118,16 @@ impl<'s, 'f> Window<'s, 'f> {
     }
 
     /// Copies as many records from the loaded block as fit in the window.
-    fn fill(&mut self, shared: &Shared, block: usize, offset: usize) -> Result<(), SegmentError> {
+    fn fill(
+        &mut self,
+        shared: &SharedBlockCache,
+        block: usize,
+        offset: usize,
+    ) -> Result<(), SegmentError> {
         let bytes = shared.block.as_slice();
         let (mut start, mut end, mut is_last) = (offset, offset, false);
         while end < bytes.len() {
-            let place = RecordPlace::at(bytes, end).ok_or(UNREADABLE_RECORD)?;
+            let place = RecordLocation::at(bytes, end).ok_or(UNREADABLE_RECORD)?;
             let key = place.record(bytes).ok_or(UNREADABLE_RECORD)?.key;
             if !key.starts_with(&shared.prefix) {
                 is_last = key > &*shared.prefix;
@@ -132,7 +138,7 @@ impl<'s, 'f> Window<'s, 'f> {
             } else if place.end() - start > shared.window_bytes {
                 if start == end {
                     (start, end) = (place.end(), place.end());
-                    self.current = Some(Current::InBlock(block, place));
+                    self.current = Some(CurrentRecord::InBlock(block, place));
                 }
                 break;
             }
@@ -155,7 +161,7 @@ impl<'s, 'f> Window<'s, 'f> {
             self.bytes.clear();
             self.bytes.reserve_exact(capacity);
             self.bytes.extend_from_slice(records);
-            self.current = RecordPlace::at(&self.bytes, 0).map(Current::InWindow);
+            self.current = RecordLocation::at(&self.bytes, 0).map(CurrentRecord::InWindow);
         }
         Ok(())
     }

@@ -15,12 +15,12 @@ const MIN_MERGED_EARLY: usize = 4;
 const HOUR_S: i64 = 3600;
 const DAY_S: i64 = 24 * HOUR_S;
 /// Segments are not thinned for at least this many days.
-const COMPLETE_DAYS: i64 = 2;
+const DAYS_BEFORE_THINNING: i64 = 2;
 /// Caps how much one segment adds to the age of older ones, in case the clock jumped.
 const MAX_SPAN: SignedDuration = SignedDuration::from_hours(25);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Stored {
+pub struct StoredSegment {
     pub name: SegmentName,
     pub bytes: u64,
 }
@@ -28,12 +28,12 @@ pub struct Stored {
 /// Sorts the segments and splits off those that another one covers, which a crash during a merge
 /// can leave behind. Returns `(kept, replaced)`.
 #[must_use]
-pub fn without_replaced(mut all: Vec<Stored>) -> (Vec<Stored>, Vec<Stored>) {
-    all.sort_by_key(|Stored { name, .. }| {
+pub fn split_off_replaced(mut all: Vec<StoredSegment>) -> (Vec<StoredSegment>, Vec<StoredSegment>) {
+    all.sort_by_key(|StoredSegment { name, .. }| {
         (name.life, name.after, Reverse(name.to), !name.is_thinned)
     });
     let mut last: Option<SegmentName> = None;
-    all.into_iter().partition(|Stored { name, .. }| {
+    all.into_iter().partition(|StoredSegment { name, .. }| {
         let is_new = last.is_none_or(|last| last.life != name.life || last.to < name.to);
         if is_new {
             last = Some(*name);
@@ -44,7 +44,7 @@ pub fn without_replaced(mut all: Vec<Stored>) -> (Vec<Stored>, Vec<Stored>) {
 
 /// A range of segments to merge into one.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Merge {
+pub struct SegmentMerge {
     pub segments: Range<usize>,
     /// Whether to omit objects that have no long-term value.
     pub thins: bool,
@@ -54,7 +54,7 @@ pub struct Merge {
 /// `stored` must be sorted. A merged segment is at most `max_bytes`, so that removing one never
 /// removes all history.
 #[must_use]
-pub fn next_merge(stored: &[Stored], max_bytes: u64) -> Option<Merge> {
+pub fn next_merge(stored: &[StoredSegment], max_bytes: u64) -> Option<SegmentMerge> {
     let newest = stored.last()?.name.until.as_second();
     let levels = [
         (SHORT_PERIOD_S, MIN_MERGED_EARLY, false),
@@ -62,9 +62,9 @@ pub fn next_merge(stored: &[Stored], max_bytes: u64) -> Option<Merge> {
         (DAY_S, 2, true),
     ];
     for (period_s, least, thins) in levels {
-        let period = |one: &Stored| one.name.until.as_second().div_euclid(period_s);
-        let is_over = |one: &Stored| match thins {
-            true => (newest.div_euclid(DAY_S) - period(one)).abs() >= COMPLETE_DAYS,
+        let period = |one: &StoredSegment| one.name.until.as_second().div_euclid(period_s);
+        let is_over = |one: &StoredSegment| match thins {
+            true => (newest.div_euclid(DAY_S) - period(one)).abs() >= DAYS_BEFORE_THINNING,
             false => newest.div_euclid(period_s) != period(one),
         };
         let mut start = 0;
@@ -86,7 +86,7 @@ pub fn next_merge(stored: &[Stored], max_bytes: u64) -> Option<Merge> {
                 .get(start..end)
                 .is_some_and(|all| all.iter().any(|one| !one.name.is_thinned));
             if is_over(first) && (end - start >= least || thins && has_complete) {
-                return Some(Merge {
+                return Some(SegmentMerge {
                     segments: start..end,
                     thins,
                 });
@@ -100,7 +100,7 @@ pub fn next_merge(stored: &[Stored], max_bytes: u64) -> Option<Merge> {
 /// Returns how many of the oldest segments to remove so that the rest fit in `max_bytes` and
 /// `max_age`. The newest is always retained, because the log continues from it.
 #[must_use]
-pub fn expired(stored: &[Stored], max_bytes: u64, max_age: SignedDuration) -> usize {
+pub fn count_expired(stored: &[StoredSegment], max_bytes: u64, max_age: SignedDuration) -> usize {
     let (mut bytes, mut age) = (0u64, SignedDuration::ZERO);
     let kept = stored.iter().rev().take_while(|one| {
         bytes = bytes.saturating_add(one.bytes);
@@ -115,13 +115,13 @@ pub fn expired(stored: &[Stored], max_bytes: u64, max_age: SignedDuration) -> us
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{IncarnationId, Position};
+    use crate::{IncarnationId, LogPosition};
     use jiff::Timestamp;
 
     const MIB: u64 = 1 << 20;
 
     /// Returns contiguous five-minute segments of 1 MiB each.
-    fn segments(minutes: std::ops::Range<i64>) -> Vec<Stored> {
+    fn segments(minutes: std::ops::Range<i64>) -> Vec<StoredSegment> {
         let life = IncarnationId {
             number: 1,
             cluster_id: 7,
@@ -129,11 +129,11 @@ mod tests {
         let at = |minute: i64| Timestamp::from_second(1_800_000_000 / DAY_S * DAY_S + minute * 60);
         minutes
             .step_by(5)
-            .map(|minute| Stored {
+            .map(|minute| StoredSegment {
                 name: SegmentName {
                     life,
-                    after: Position::end_of(minute),
-                    to: Position::end_of(minute + 5),
+                    after: LogPosition::end_of(minute),
+                    to: LogPosition::end_of(minute + 5),
                     since: at(minute).unwrap(),
                     until: at(minute + 5).unwrap(),
                     is_thinned: false,
@@ -144,8 +144,8 @@ mod tests {
     }
 
     /// Simulates merges until none is left.
-    fn settled(mut stored: Vec<Stored>, max_bytes: u64) -> Vec<Stored> {
-        while let Some(Merge { segments, thins }) = next_merge(&stored, max_bytes) {
+    fn settled(mut stored: Vec<StoredSegment>, max_bytes: u64) -> Vec<StoredSegment> {
+        while let Some(SegmentMerge { segments, thins }) = next_merge(&stored, max_bytes) {
             let merged = stored[segments.clone()].to_vec();
             let (first, last) = (merged[0].name, merged[merged.len() - 1].name);
             let name = SegmentName {
@@ -155,13 +155,13 @@ mod tests {
                 ..first
             };
             let bytes = merged.iter().map(|one| one.bytes).sum();
-            stored.splice(segments, [Stored { name, bytes }]);
+            stored.splice(segments, [StoredSegment { name, bytes }]);
         }
         stored
     }
 
     #[test]
-    fn a_week_becomes_a_few_segments_and_the_newest_two_days_stay_complete() {
+    fn merges_a_week_without_thinning_last_two_days() {
         const WEEK: i64 = 7 * 24 * 60;
         let all = settled(segments(0..WEEK), u64::MAX);
         let complete = all.iter().filter(|one| !one.name.is_thinned);
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn the_segments_of_a_watch_are_merged_before_their_hour_is_over() {
+    fn merges_watch_segments_within_the_hour() {
         let mut all = segments(0..5 * 59);
         let start = all[0].name.since;
         for (one, minute) in all.iter_mut().zip(0..) {
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn segments_with_a_gap_between_them_stay_apart() {
+    fn never_merges_across_gaps() {
         let mut all = segments(0..600);
         all.remove(3);
         let all = settled(all, u64::MAX);
@@ -203,26 +203,26 @@ mod tests {
     }
 
     #[test]
-    fn old_segments_go_by_age_and_size_and_a_clock_that_jumps_takes_a_day_at_most() {
+    fn expires_by_age_and_size_despite_clock_jumps() {
         let days = |days: i64| SignedDuration::from_hours(24 * days);
         let all = segments(0..10 * 24 * 60);
         let per_day = 24 * 12;
-        assert_eq!(expired(&all, u64::MAX, days(7)), 3 * per_day - 1);
-        assert_eq!(expired(&all, 100 * MIB, days(7)), all.len() - 100);
-        assert_eq!(expired(&all, 0, days(7)), all.len() - 1);
-        assert_eq!(expired(&[], 0, days(7)), 0);
+        assert_eq!(count_expired(&all, u64::MAX, days(7)), 3 * per_day - 1);
+        assert_eq!(count_expired(&all, 100 * MIB, days(7)), all.len() - 100);
+        assert_eq!(count_expired(&all, 0, days(7)), all.len() - 1);
+        assert_eq!(count_expired(&[], 0, days(7)), 0);
         let mut jumped = segments(0..6 * 24 * 60);
         let year = SignedDuration::from_hours(24 * 365);
         for one in jumped.iter_mut().rev().take(5) {
             one.name.until += year;
         }
         jumped[6 * per_day - 6].name.until -= year;
-        assert!(expired(&jumped, u64::MAX, days(7)) <= 5 * per_day);
-        assert!(expired(&jumped, u64::MAX, days(12)) == 0);
+        assert!(count_expired(&jumped, u64::MAX, days(7)) <= 5 * per_day);
+        assert!(count_expired(&jumped, u64::MAX, days(12)) == 0);
     }
 
     #[test]
-    fn what_a_crash_left_after_a_merge_does_not_count() {
+    fn ignores_leftovers_of_interrupted_merge() {
         let mut all = segments(0..30);
         let mut merged = all[1];
         merged.name.to = all[3].name.to;
@@ -231,7 +231,7 @@ mod tests {
         thinned.name.is_thinned = true;
         let wanted = vec![all[0], thinned, all[4], all[5]];
         all.extend([merged, thinned]);
-        let (kept, replaced) = without_replaced(all);
+        let (kept, replaced) = split_off_replaced(all);
         assert_eq!(kept, wanted);
         assert_eq!(replaced.len(), 4);
     }

@@ -1,12 +1,12 @@
 //! Determines from segment names alone how far the log extends without a gap.
 
-use crate::{Position, SegmentName};
+use crate::{LogPosition, SegmentName};
 
 /// Returns the last revision up to which the log has every change after `revision`, or `revision`
 /// itself if the next change is missing. `names` must be sorted and from one incarnation.
 #[must_use]
-pub fn known_to(names: &[SegmentName], revision: i64) -> i64 {
-    let after = Position::end_of(revision);
+pub fn covered_until(names: &[SegmentName], revision: i64) -> i64 {
+    let after = LogPosition::end_of(revision);
     let later = names.iter().skip_while(|name| name.to <= after);
     let Some(first) = later.clone().next().filter(|name| name.after <= after) else {
         return revision;
@@ -14,7 +14,7 @@ pub fn known_to(names: &[SegmentName], revision: i64) -> i64 {
     let follow = later.clone().zip(later.skip(1));
     let follow = follow.take_while(|(one, next)| one.is_followed_by(next));
     let last = follow.last().map_or(first, |(_, next)| next);
-    last.to.complete().max(revision)
+    last.to.last_complete_revision().max(revision)
 }
 
 #[cfg(test)]
@@ -24,7 +24,7 @@ mod tests {
     use jiff::Timestamp;
 
     #[test]
-    fn a_gap_ends_what_is_known_and_a_transaction_counts_when_it_is_complete() {
+    fn coverage_ends_at_gap_or_partial_transaction() {
         let name = |after: &str, to: &str| SegmentName {
             life: IncarnationId {
                 number: 1,
@@ -54,9 +54,9 @@ mod tests {
             (49, 49),
             (60, 60),
         ] {
-            assert_eq!(known_to(&names, revision), to, "{revision}");
+            assert_eq!(covered_until(&names, revision), to, "{revision}");
         }
-        assert_eq!(known_to(&names[..2], 12), 29);
-        assert_eq!(known_to(&[], 12), 12);
+        assert_eq!(covered_until(&names[..2], 12), 29);
+        assert_eq!(covered_until(&[], 12), 12);
     }
 }

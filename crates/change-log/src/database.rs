@@ -1,16 +1,18 @@
 //! Reads records from an etcd database, and checks whether it is from the same incarnation of the
 //! cluster as the log.
 
-use crate::Position;
+use crate::LogPosition;
 use crate::error::SegmentError;
-use crate::key_index::{NewestRecord, PlacesError};
-use crate::record::{Kind, MAX_RECORD_BYTES, Record, without_value};
+use crate::key_index::{KeyIndexError, NewestRecord};
+use crate::record::{LogRecord, LogRecordKind, MAX_RECORD_BYTES, without_value};
 use crate::segment::Segment;
-use crate::segment_header::{Head, LastRecord, Progress};
-use etcd_file::bolt::{Bolt, Cursor, CursorError, OpenError, Rewrite, RewriteError, Value};
-use etcd_file::mvcc::{DecodeError, KeyValue, RecordKey, Revision, RevisionError};
+use crate::segment_header::{LastRecord, RaftProgress, SegmentHeader};
+use etcd_file::bolt::{
+    BoltFile, BoltOpenError, BoltRewrite, Cursor, CursorError, ElementValue, RewriteError,
+};
+use etcd_file::mvcc::{KeyValue, KeyValueDecodeError, RecordKey, Revision, RevisionError};
 use etcd_file::wire::first_number;
-use etcd_file::{Failure, ReadAt};
+use etcd_file::{FileAccessError, ReadAt};
 use std::collections::BTreeMap;
 use std::io;
 
@@ -28,9 +30,9 @@ const META_KEYS: [&[u8]; 4] = [
 /// An error from reading changes out of a database or writing them to the log.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub enum EdgeError {
+pub enum IngestError {
     #[error("cannot read the database: {0}")]
-    Open(#[from] OpenError),
+    Open(#[from] BoltOpenError),
     #[error("cannot read the database: {0}")]
     Cursor(#[from] CursorError),
     #[error("cannot read the database: {0}")]
@@ -38,71 +40,71 @@ pub enum EdgeError {
     #[error("the database is corrupt: {0}")]
     Revision(#[from] RevisionError),
     #[error("the database is corrupt: {0}")]
-    Record(#[from] DecodeError),
+    Record(#[from] KeyValueDecodeError),
     #[error(transparent)]
-    Places(#[from] PlacesError),
+    Places(#[from] KeyIndexError),
     #[error("cannot read a change log segment: {0}")]
     Segment(#[from] SegmentError),
     #[error("write failed: {0}")]
     Write(#[from] io::Error),
 }
 
-impl EdgeError {
+impl IngestError {
     /// Returns whether the database is corrupt, in which case retrying will not help.
     #[must_use]
-    pub fn is_damage(&self) -> bool {
+    pub fn is_corruption(&self) -> bool {
         match self {
-            EdgeError::Open(error) => !matches!(error, OpenError::Failed(_)),
-            EdgeError::Cursor(error) | EdgeError::Last(RewriteError::Damaged(error)) => {
+            IngestError::Open(error) => !matches!(error, BoltOpenError::Failed(_)),
+            IngestError::Cursor(error) | IngestError::Last(RewriteError::Damaged(error)) => {
                 matches!(error, CursorError::Damaged(_))
             }
-            EdgeError::Last(error) => !matches!(error, RewriteError::Failed(_)),
-            EdgeError::Revision(_) | EdgeError::Record(_) => true,
-            EdgeError::Places(_) | EdgeError::Segment(_) | EdgeError::Write(_) => false,
+            IngestError::Last(error) => !matches!(error, RewriteError::Failed(_)),
+            IngestError::Revision(_) | IngestError::Record(_) => true,
+            IngestError::Places(_) | IngestError::Segment(_) | IngestError::Write(_) => false,
         }
     }
 }
 
-impl From<Failure> for EdgeError {
-    fn from(failure: Failure) -> Self {
-        EdgeError::Cursor(failure.into())
+impl From<FileAccessError> for IngestError {
+    fn from(failure: FileAccessError) -> Self {
+        IngestError::Cursor(failure.into())
     }
 }
 
 /// An etcd database from which changes are read.
-pub struct Database<'f> {
-    bolt: Bolt<'f>,
+pub struct SourceDatabase<'f> {
+    bolt: BoltFile<'f>,
     /// The compaction revision. Earlier changes are missing.
     compacted: i64,
-    progress: Progress,
+    progress: RaftProgress,
 }
 
 /// Appends a record as etcd stored it, omitting the value if it is too large.
 pub(crate) fn append_stored(
-    value: &mut Value<'_>,
+    value: &mut ElementValue<'_>,
     is_deletion: bool,
     out: &mut Vec<u8>,
-) -> Result<Kind, EdgeError> {
+) -> Result<LogRecordKind, IngestError> {
     if value.len() > MAX_RECORD_BYTES as u64 {
         let content = KeyValue::decode(value)?;
         let mut key = Vec::new();
-        value.pieces(content.key.start, content.key.end, |piece| {
+        value.for_each_chunk(content.key.start, content.key.end, |piece| {
             key.extend_from_slice(piece)
         })?;
         out.extend(without_value(&key, &content));
-        return Ok(Kind::PutWithoutValue);
+        return Ok(LogRecordKind::PutWithoutValue);
     }
     out.reserve(value.len() as usize);
-    value.pieces(0, value.len(), |piece| out.extend_from_slice(piece))?;
+    value.for_each_chunk(0, value.len(), |piece| out.extend_from_slice(piece))?;
     Ok(match is_deletion {
-        true => Kind::Deletion,
-        false => Kind::Put,
+        true => LogRecordKind::Deletion,
+        false => LogRecordKind::Put,
     })
 }
 
-impl<'f> Database<'f> {
-    pub fn open(file: &'f dyn ReadAt) -> Result<Self, EdgeError> {
-        let bolt = Bolt::open(file)?;
+impl<'f> SourceDatabase<'f> {
+    pub fn open(file: &'f dyn ReadAt) -> Result<Self, IngestError> {
+        let bolt = BoltFile::open(file)?;
         let mut meta = BTreeMap::new();
         if let Some(mut cursor) = bolt.cursor(META_BUCKET)? {
             while let Some(item) = cursor.next()? {
@@ -121,9 +123,9 @@ impl<'f> Database<'f> {
             None => Ok(0),
         };
         let compacted = revision(b"scheduledCompactRev")?.max(revision(b"finishedCompactRev")?);
-        Ok(Database {
+        Ok(SourceDatabase {
             compacted,
-            progress: Progress {
+            progress: RaftProgress {
                 term: number(b"term").unwrap_or_default(),
                 index: number(b"consistent_index").unwrap_or_default(),
             },
@@ -132,42 +134,42 @@ impl<'f> Database<'f> {
     }
 
     /// Returns a cursor over all records, ordered by revision.
-    pub(crate) fn records(&self) -> Result<Option<Cursor<'_, 'f>>, EdgeError> {
+    pub(crate) fn records(&self) -> Result<Option<Cursor<'_, 'f>>, IngestError> {
         Ok(self.bolt.cursor(KEY_BUCKET)?)
     }
 
     #[must_use]
-    pub fn progress(&self) -> Progress {
+    pub fn progress(&self) -> RaftProgress {
         self.progress
     }
 
     /// Returns the compaction position. Up to there, only the newest change of each live key
     /// remains.
     #[must_use]
-    pub fn compacted(&self) -> Position {
-        Position::end_of(self.compacted)
+    pub fn compacted(&self) -> LogPosition {
+        LogPosition::end_of(self.compacted)
     }
 
-    fn last(&self) -> Result<Option<Revision>, EdgeError> {
-        let last = Rewrite::of(&self.bolt)?.last_key(KEY_BUCKET)?;
+    fn last(&self) -> Result<Option<Revision>, IngestError> {
+        let last = BoltRewrite::new(&self.bolt)?.last_key(KEY_BUCKET)?;
         let last = last.map(|key| RecordKey::parse(&key)).transpose()?;
         Ok(last.map(|last| last.revision))
     }
 
     /// Returns the newest revision.
-    pub fn revision(&self) -> Result<i64, EdgeError> {
+    pub fn revision(&self) -> Result<i64, IngestError> {
         let last = self.last()?.map_or(1, |last| last.main);
         Ok(last.max(self.compacted))
     }
 
     /// Returns whether this database is an earlier state of the incarnation that logged these two
     /// consecutive segments. Its newest revision must be in the second one.
-    pub fn is_earlier(
+    pub fn is_earlier_state(
         &self,
-        before: Option<&Head>,
+        before: Option<&SegmentHeader>,
         segment: &Segment<'_>,
-    ) -> Result<bool, EdgeError> {
-        let index = |head: &Head| head.progress.index;
+    ) -> Result<bool, IngestError> {
+        let index = |head: &SegmentHeader| head.progress.index;
         let (least, most) = (before.map_or(0, index), index(segment.head()));
         if !(least..=most).contains(&self.progress.index) {
             return Ok(false);
@@ -178,7 +180,7 @@ impl<'f> Database<'f> {
         let Some((kind, stored)) = self.record(&mut records, last)? else {
             return Ok(true);
         };
-        let Some(own) = Record::of(last, kind == Kind::Deletion, &stored) else {
+        let Some(own) = LogRecord::parse(last, kind == LogRecordKind::Deletion, &stored) else {
             return Ok(false);
         };
         let left_out = &segment.head().left_out;
@@ -200,16 +202,16 @@ impl<'f> Database<'f> {
 
     /// Returns whether this database continues the log that ends with `head`, in the same
     /// incarnation.
-    pub fn continues(&self, head: &Head) -> Result<bool, EdgeError> {
+    pub fn continues(&self, head: &SegmentHeader) -> Result<bool, IngestError> {
         let (before, now) = (head.progress, self.progress);
         // The Raft term and index never decrease.
         let is_later = before.term <= now.term && before.index <= now.index;
-        Ok(self.has_last_of(head)?.unwrap_or(is_later))
+        Ok(self.has_last_record(head)?.unwrap_or(is_later))
     }
 
     /// Returns whether this database has the segment's last record, or `None` if it may be
     /// compacted.
-    pub fn has_last_of(&self, head: &Head) -> Result<Option<bool>, EdgeError> {
+    pub fn has_last_record(&self, head: &SegmentHeader) -> Result<Option<bool>, IngestError> {
         let LastRecord {
             revision,
             sub,
@@ -232,7 +234,7 @@ impl<'f> Database<'f> {
     /// Returns whether the Raft index allows this database and the segment to be from one
     /// incarnation. The index never decreases, and each entry creates at most one revision.
     #[must_use]
-    pub fn fits(&self, head: &Head) -> bool {
+    pub fn is_raft_consistent_with(&self, head: &SegmentHeader) -> bool {
         let entries = i128::from(head.progress.index) - i128::from(self.progress.index);
         let revision = self.revision().unwrap_or(i64::MAX);
         let revisions = i128::from(head.last.revision) - i128::from(revision);
@@ -245,7 +247,7 @@ impl<'f> Database<'f> {
         &self,
         records: &mut Cursor<'_, 'f>,
         revision: Revision,
-    ) -> Result<Option<(Kind, Vec<u8>)>, EdgeError> {
+    ) -> Result<Option<(LogRecordKind, Vec<u8>)>, IngestError> {
         records.seek(&revision.to_key())?;
         let Some(mut item) = records.next()? else {
             return Ok(None);
@@ -260,13 +262,13 @@ impl<'f> Database<'f> {
     }
 
     /// Calls `each` with the key of every record between two positions, in revision order.
-    pub(crate) fn each_key(
+    pub(crate) fn for_each_key(
         &self,
-        after: Option<Position>,
-        up_to: Position,
+        after: Option<LogPosition>,
+        up_to: LogPosition,
         progress: etcd_file::Progress<'_>,
-        mut each: impl FnMut(&[u8], NewestRecord) -> Result<(), EdgeError>,
-    ) -> Result<(), EdgeError> {
+        mut each: impl FnMut(&[u8], NewestRecord) -> Result<(), IngestError>,
+    ) -> Result<(), IngestError> {
         let Some(mut records) = self.records()? else {
             return Ok(());
         };
@@ -280,7 +282,7 @@ impl<'f> Database<'f> {
                 break;
             }
             if progress(item.value.len()).is_break() {
-                return Err(Failure::Cancelled.into());
+                return Err(FileAccessError::Cancelled.into());
             }
             read_key(&mut item.value, &mut key)?;
             let place = NewestRecord {
@@ -293,7 +295,10 @@ impl<'f> Database<'f> {
     }
 
     /// Returns the TTLs of these leases in seconds, omitting leases that do not exist.
-    pub fn leases(&self, ids: impl Iterator<Item = i64>) -> Result<BTreeMap<i64, i64>, EdgeError> {
+    pub fn lease_ttls(
+        &self,
+        ids: impl Iterator<Item = i64>,
+    ) -> Result<BTreeMap<i64, i64>, IngestError> {
         let mut leases = BTreeMap::new();
         let Some(mut bucket) = self.bolt.cursor(LEASE_BUCKET)? else {
             return Ok(leases);
@@ -317,10 +322,10 @@ fn ttl_s(lease: &[u8]) -> Option<i64> {
     first_number(lease, 2).map(u64::cast_signed)
 }
 
-fn read_key(value: &mut Value<'_>, key: &mut Vec<u8>) -> Result<(), EdgeError> {
+fn read_key(value: &mut ElementValue<'_>, key: &mut Vec<u8>) -> Result<(), IngestError> {
     let content = KeyValue::decode(value)?;
     key.clear();
-    value.pieces(content.key.start, content.key.end, |piece| {
+    value.for_each_chunk(content.key.start, content.key.end, |piece| {
         key.extend_from_slice(piece)
     })?;
     Ok(())

@@ -6,33 +6,33 @@ use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 /// The log may use a tenth of the free space above the reserve, counting its own size as free.
-const PART_OF_FREE: u64 = 10;
+const FREE_SPACE_DIVISOR: u64 = 10;
 const MAX_BYTES: u64 = 4 << 30;
 const DAY: SignedDuration = SignedDuration::from_hours(24);
 /// A shortage costs history only if it lasts more than two days.
-const DAYS: usize = 3;
+const TRACKED_DAYS: usize = 3;
 
 /// Returns the budget that the current free space alone would allow.
 #[must_use]
-pub fn limit_now(free_above_reserve_bytes: u64, own_bytes: u64) -> u64 {
+pub fn budget_for_free_space(free_above_reserve_bytes: u64, own_bytes: u64) -> u64 {
     let usable = free_above_reserve_bytes.saturating_add(own_bytes);
-    (usable / PART_OF_FREE).min(MAX_BYTES)
+    (usable / FREE_SPACE_DIVISOR).min(MAX_BYTES)
 }
 
 /// The log's disk budget, tracked as the highest limit on each of the last few days.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Limits {
+pub struct DailyDiskLimits {
     /// The start of the newest day, which can be at any hour.
     since: Timestamp,
     /// In bytes, the newest day first.
     highest: Vec<u64>,
 }
 
-impl Limits {
+impl DailyDiskLimits {
     /// Creates the initial budget, which allows the log's current size plus a little growth.
     #[must_use]
-    pub fn first(own_bytes: u64) -> Self {
-        Limits {
+    pub fn new(own_bytes: u64) -> Self {
+        DailyDiskLimits {
             since: Timestamp::UNIX_EPOCH,
             highest: vec![own_bytes.saturating_add(own_bytes / 8)],
         }
@@ -41,12 +41,12 @@ impl Limits {
     /// Returns the budget updated with a new sample. A forward clock jump drops one day of samples,
     /// and a backward jump drops none.
     #[must_use]
-    pub fn seen(&self, at: Timestamp, limit_now: u64) -> Self {
+    pub fn with_sample(&self, at: Timestamp, limit_now: u64) -> Self {
         let mut seen = self.clone();
         let age = at.duration_since(self.since);
         if age >= DAY {
             seen.highest.insert(0, limit_now);
-            seen.highest.truncate(DAYS);
+            seen.highest.truncate(TRACKED_DAYS);
         } else if let Some(newest) = seen.highest.first_mut() {
             *newest = limit_now.max(*newest);
         }
@@ -74,47 +74,48 @@ mod tests {
     }
 
     #[test]
-    fn a_shortage_of_a_day_costs_no_history_and_one_that_lasts_does() {
+    fn only_lasting_shortage_shrinks_budget() {
         // The length of the shortage in hours, and the expected budget in MiB.
         for (shortage_h, wanted) in [(0, 100), (1, 100), (24, 100), (47, 100), (72, 1)] {
-            let mut limits = Limits::first(0);
+            let mut limits = DailyDiskLimits::new(0);
             for at in 0..30 {
-                limits = limits.seen(hour(at), limit_now(1000 * MIB, 0));
+                limits = limits.with_sample(hour(at), budget_for_free_space(1000 * MIB, 0));
             }
             for at in 30..30 + shortage_h {
-                limits = limits.seen(hour(at), limit_now(9 * MIB, MIB));
+                limits = limits.with_sample(hour(at), budget_for_free_space(9 * MIB, MIB));
             }
             assert_eq!(limits.max_bytes(), wanted * MIB, "{shortage_h}");
         }
     }
 
     #[test]
-    fn the_first_look_at_a_full_disk_costs_nothing_of_an_older_log() {
-        let limits = Limits::first(80 * MIB).seen(hour(0), limit_now(0, 80 * MIB));
+    fn initial_budget_covers_existing_log() {
+        let limits =
+            DailyDiskLimits::new(80 * MIB).with_sample(hour(0), budget_for_free_space(0, 80 * MIB));
         assert_eq!(limits.max_bytes(), 90 * MIB);
     }
 
     #[test]
-    fn a_clock_that_jumps_costs_no_history() {
-        let mut limits = Limits::first(0).seen(hour(0), 100 * MIB);
+    fn clock_jump_does_not_shrink_budget() {
+        let mut limits = DailyDiskLimits::new(0).with_sample(hour(0), 100 * MIB);
         for at in [24 * 365, 0, 1, 2] {
-            limits = limits.seen(hour(at), MIB);
+            limits = limits.with_sample(hour(at), MIB);
         }
         assert_eq!(limits.max_bytes(), 100 * MIB);
         // The budget can still shrink, because a far-future timestamp does not persist.
         for at in 3..80 {
-            limits = limits.seen(hour(at), MIB);
+            limits = limits.with_sample(hour(at), MIB);
         }
         assert_eq!(limits.max_bytes(), MIB);
     }
 
     #[test]
-    fn no_file_can_say_that_the_log_may_have_more_than_ever() {
+    fn stored_budget_is_capped() {
         let json = format!(
             r#"{{"since":"2026-11-22T00:00:00Z","highest":[{}]}}"#,
             u64::MAX
         );
-        let limits: Limits = serde_json::from_str(&json).unwrap();
-        assert_eq!(limits.seen(hour(0), 0).max_bytes(), MAX_BYTES);
+        let limits: DailyDiskLimits = serde_json::from_str(&json).unwrap();
+        assert_eq!(limits.with_sample(hour(0), 0).max_bytes(), MAX_BYTES);
     }
 }

@@ -1,25 +1,25 @@
 //! Queries the log for the versions and deletions of keys, and for their state at a revision.
 
 use crate::marks::Marks;
-use crate::merged_segments::{InSegment, Merged};
-use crate::record::{Kind, Record};
-use crate::{Mark, Position, Segment, SegmentName};
+use crate::merged_segments::{IndexedSegmentError, MergedRecords};
+use crate::record::{LogRecord, LogRecordKind};
+use crate::{LogPosition, RevisionMark, Segment, SegmentName};
 use etcd_file::mvcc::Revision;
 use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Version<'r> {
-    pub record: Record<'r>,
+pub struct KeyVersion<'r> {
+    pub record: LogRecord<'r>,
     /// The version is valid until the next one, or at most until this position, where coverage
     /// ends.
-    pub known_until: Position,
+    pub known_until: LogPosition,
 }
 
 /// The state of a key at a revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum State {
+pub enum LoggedKeyState {
     /// The key had a value. `stored` is etcd's record, or `None` if it was too large for the log.
     Exists {
         revision: i64,
@@ -37,14 +37,14 @@ pub enum State {
 
 /// The two marks that bracket a revision or a point in time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Around {
+pub struct BracketingMarks {
     /// The last mark before it.
-    pub after: Option<Mark>,
+    pub after: Option<RevisionMark>,
     /// The first mark at or after it.
-    pub until: Option<Mark>,
+    pub until: Option<RevisionMark>,
 }
 
-impl Around {
+impl BracketingMarks {
     /// Returns the second in which the change was made, if the marks are as close as those of a
     /// watch.
     #[must_use]
@@ -56,7 +56,7 @@ impl Around {
 }
 
 /// The log of one incarnation of a cluster.
-pub struct History<'f> {
+pub struct LogHistory<'f> {
     names: Vec<SegmentName>,
     /// The segments, with trimmed headers.
     segments: Vec<Segment<'f>>,
@@ -66,12 +66,12 @@ pub struct History<'f> {
     marks: Marks,
 }
 
-impl<'f> History<'f> {
+impl<'f> LogHistory<'f> {
     /// Combines the segments of one incarnation. Missing segments count as gaps.
     ///
     /// A header can be large, so the iterator should open each segment lazily.
     #[must_use]
-    pub fn of(segments: impl IntoIterator<Item = Segment<'f>>) -> Self {
+    pub fn new(segments: impl IntoIterator<Item = Segment<'f>>) -> Self {
         let mut marks = Vec::new();
         let named = segments.into_iter().filter_map(|mut segment| {
             let name = segment.head().name()?;
@@ -79,7 +79,7 @@ impl<'f> History<'f> {
             Some((name, segment))
         });
         let mut named: Vec<_> = named.collect();
-        named.sort_by_key(|(name, _)| name.order());
+        named.sort_by_key(|(name, _)| name.sort_key());
         let mut alike_until = Vec::new();
         for run in named.chunk_by(|(name, one), (next_name, next)| {
             name.is_followed_by(next_name) && one.head().left_out == next.head().left_out
@@ -88,7 +88,7 @@ impl<'f> History<'f> {
             alike_until.resize(end, end - 1);
         }
         let (names, segments) = named.into_iter().unzip();
-        History {
+        LogHistory {
             names,
             segments,
             alike_until,
@@ -102,24 +102,24 @@ impl<'f> History<'f> {
         &self.names
     }
 
-    pub(crate) fn opened(&self) -> impl Iterator<Item = (&SegmentName, &Segment<'f>)> {
+    pub(crate) fn named_segments(&self) -> impl Iterator<Item = (&SegmentName, &Segment<'f>)> {
         self.names.iter().zip(&self.segments)
     }
 
     /// Calls `each` with the versions, including deletions, of all keys with `prefix`, ordered by
     /// key and revision. For each key, these are the newest version at or before `after` and all
     /// later ones up to and including `to`.
-    pub fn versions(
+    pub fn for_each_version(
         &self,
         prefix: &[u8],
         after: i64,
         to: i64,
-        each: &mut dyn FnMut(Version<'_>) -> ControlFlow<()>,
-    ) -> Result<(), InSegment> {
-        let mut merged = Merged::of(self.segments.iter(), prefix)?;
-        let mut before: Option<Owned> = None;
+        each: &mut dyn FnMut(KeyVersion<'_>) -> ControlFlow<()>,
+    ) -> Result<(), IndexedSegmentError> {
+        let mut merged = MergedRecords::new(self.segments.iter(), prefix)?;
+        let mut before: Option<PendingVersion> = None;
         while let Some((record, segment)) = merged.next()? {
-            let is_other_key = |owned: &mut Owned| owned.key != record.key;
+            let is_other_key = |owned: &mut PendingVersion| owned.key != record.key;
             let main = record.revision.main;
             let is_newer = main > after;
             if let Some(owned) = before.take_if(|owned| is_newer || is_other_key(owned))
@@ -128,10 +128,10 @@ impl<'f> History<'f> {
                 return Ok(());
             }
             if !is_newer {
-                before = Some(Owned::of(&record, segment));
+                before = Some(PendingVersion::new(&record, segment));
             } else if main <= to {
                 let known_until = self.known_until(record.key, segment);
-                let version = Version {
+                let version = KeyVersion {
                     record,
                     known_until,
                 };
@@ -147,102 +147,102 @@ impl<'f> History<'f> {
     }
 
     /// Returns the state of a key at a revision.
-    pub fn state(&self, key: &[u8], revision: i64) -> Result<State, InSegment> {
+    pub fn state(&self, key: &[u8], revision: i64) -> Result<LoggedKeyState, IndexedSegmentError> {
         let mut found = None;
-        self.states(key, revision, &mut |one, state| {
+        self.for_each_state(key, revision, &mut |one, state| {
             // If the key is in the log, it is the first one with this prefix.
             found = (one == key).then_some(state);
             ControlFlow::Break(())
         })?;
         let to = self.names.last().map_or(0, |name| name.to.main());
         Ok(found.unwrap_or(match self.is_complete(key, revision, to) {
-            true => State::NotChanged,
-            false => State::Unknown,
+            true => LoggedKeyState::NotChanged,
+            false => LoggedKeyState::Unknown,
         }))
     }
 
     /// Calls `each` with the state at `revision` of every logged key with `prefix`, in key order.
-    pub fn states(
+    pub fn for_each_state(
         &self,
         prefix: &[u8],
         revision: i64,
-        each: &mut dyn FnMut(&[u8], State) -> ControlFlow<()>,
-    ) -> Result<(), InSegment> {
+        each: &mut dyn FnMut(&[u8], LoggedKeyState) -> ControlFlow<()>,
+    ) -> Result<(), IndexedSegmentError> {
         let mut last: Option<Vec<u8>> = None;
-        self.versions(prefix, revision, i64::MAX, &mut |version| {
+        self.for_each_version(prefix, revision, i64::MAX, &mut |version| {
             let key = version.record.key;
             // The first version decides: the newest one up to the revision, or the first one after it.
             if last.as_deref() == Some(key) {
                 return ControlFlow::Continue(());
             }
             last = Some(key.to_vec());
-            each(key, self.state_of(&version, revision))
+            each(key, self.state_from_version(&version, revision))
         })
     }
 
     /// Derives a key's state from its first relevant version.
-    fn state_of(&self, version: &Version<'_>, revision: i64) -> State {
+    fn state_from_version(&self, version: &KeyVersion<'_>, revision: i64) -> LoggedKeyState {
         let record = version.record;
         let main = record.revision.main;
         if main > revision {
             // A version that creates the key shows that it did not exist before.
-            let creates = record.kind != Kind::Deletion && record.content().version == 1;
+            let creates = record.kind != LogRecordKind::Deletion && record.key_value().version == 1;
             let is_known = creates && self.is_complete(record.key, revision, main);
             return if is_known {
-                State::NotCreated
+                LoggedKeyState::NotCreated
             } else {
-                State::Unknown
+                LoggedKeyState::Unknown
             };
         }
         if version.known_until.main() < revision {
-            State::Unknown
-        } else if record.kind == Kind::Deletion {
-            State::Deleted { revision: main }
+            LoggedKeyState::Unknown
+        } else if record.kind == LogRecordKind::Deletion {
+            LoggedKeyState::Deleted { revision: main }
         } else {
-            State::Exists {
+            LoggedKeyState::Exists {
                 revision: main,
                 stored: record.value().map(|_| record.stored.to_vec()),
             }
         }
     }
 
-    fn leaves_out(&self, segment: usize, key: &[u8]) -> bool {
+    fn omits_key(&self, segment: usize, key: &[u8]) -> bool {
         let left_out = self.segments.get(segment).map(|one| &one.head().left_out);
         left_out.is_some_and(|all| all.iter().any(|prefix| key.starts_with(prefix.as_bytes())))
     }
 
     /// Returns the position up to which every change of `key` is logged, starting from `segment`.
-    fn known_until(&self, key: &[u8], segment: usize) -> Position {
+    fn known_until(&self, key: &[u8], segment: usize) -> LogPosition {
         let mut last = segment;
         while let Some([one, next]) = self.names.get(last..last + 2)
             && one.is_followed_by(next)
-            && !self.leaves_out(last + 1, key)
+            && !self.omits_key(last + 1, key)
             && let Some(end) = self.alike_until.get(last + 1)
         {
             last = *end;
         }
         let last = self.names.get(last);
-        last.map_or(Position::end_of(0), |name| name.to)
+        last.map_or(LogPosition::end_of(0), |name| name.to)
     }
 
     /// Returns whether the log has every change of a key between two revisions.
     fn is_complete(&self, key: &[u8], after: i64, to: i64) -> bool {
-        let after = Position::end_of(after);
+        let after = LogPosition::end_of(after);
         let first = self.names.iter().position(|name| name.to >= after);
         first.is_some_and(|first| {
             let begins = self.names.get(first);
             begins.is_some_and(|name| name.after <= after)
-                && !self.leaves_out(first, key)
+                && !self.omits_key(first, key)
                 && self.known_until(key, first).main() >= to
         })
     }
 
     /// Returns the key prefixes that the log omits between two revisions.
     #[must_use]
-    pub fn left_out(&self, after: i64, to: i64) -> BTreeSet<&str> {
-        let (after, to) = (Position::end_of(after), Position::end_of(to));
+    pub fn omitted_prefixes(&self, after: i64, to: i64) -> BTreeSet<&str> {
+        let (after, to) = (LogPosition::end_of(after), LogPosition::end_of(to));
         let between = self
-            .opened()
+            .named_segments()
             .filter(|(name, _)| name.to > after && name.after < to);
         let prefixes = between.flat_map(|(_, segment)| &segment.head().left_out);
         prefixes.map(String::as_str).collect()
@@ -250,13 +250,13 @@ impl<'f> History<'f> {
 
     /// Returns the CRC-32C of a revision's first record, if it is logged. Two incarnations with the
     /// same checksum had the same state at that revision.
-    pub fn record_of(&self, revision: i64) -> Result<Option<u32>, InSegment> {
+    pub fn first_record_checksum(&self, revision: i64) -> Result<Option<u32>, IndexedSegmentError> {
         let wanted = Revision {
             main: revision,
             sub: 0,
         };
-        let in_segment = |index| move |error| InSegment { index, error };
-        for (index, (name, segment)) in self.opened().enumerate() {
+        let in_segment = |index| move |error| IndexedSegmentError { index, error };
+        for (index, (name, segment)) in self.named_segments().enumerate() {
             if name.after.includes(wanted) || !name.to.includes(wanted) {
                 continue;
             }
@@ -273,31 +273,31 @@ impl<'f> History<'f> {
 
     /// Returns the marks between which a revision was created.
     #[must_use]
-    pub fn time_of(&self, revision: i64) -> Around {
+    pub fn marks_around_revision(&self, revision: i64) -> BracketingMarks {
         let (after, until) = self.marks.around_revision(revision);
-        Around { after, until }
+        BracketingMarks { after, until }
     }
 
     /// Returns the marks around a time. If the clock was set back, the later occurrence is used.
     #[must_use]
-    pub fn revisions_at(&self, time: Timestamp) -> Around {
+    pub fn marks_around_time(&self, time: Timestamp) -> BracketingMarks {
         let (after, until) = self.marks.around_time(time);
-        Around { after, until }
+        BracketingMarks { after, until }
     }
 }
 
 /// An owned record, held until it is known to be the newest one.
-struct Owned {
+struct PendingVersion {
     revision: etcd_file::mvcc::Revision,
-    kind: Kind,
+    kind: LogRecordKind,
     key: Vec<u8>,
     stored: Vec<u8>,
     segment: usize,
 }
 
-impl Owned {
-    fn of(record: &Record<'_>, segment: usize) -> Self {
-        Owned {
+impl PendingVersion {
+    fn new(record: &LogRecord<'_>, segment: usize) -> Self {
+        PendingVersion {
             revision: record.revision,
             kind: record.kind,
             key: record.key.to_vec(),
@@ -306,9 +306,9 @@ impl Owned {
         }
     }
 
-    fn version<'o>(&'o self, history: &History<'_>) -> Version<'o> {
-        Version {
-            record: Record {
+    fn version<'o>(&'o self, history: &LogHistory<'_>) -> KeyVersion<'o> {
+        KeyVersion {
+            record: LogRecord {
                 revision: self.revision,
                 kind: self.kind,
                 key: &self.key,

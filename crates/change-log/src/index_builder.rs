@@ -1,8 +1,8 @@
 //! Builds the key index in one pass over a database, using an external merge sort to bound memory.
 
-use crate::Position;
-use crate::database::{Database, EdgeError};
-use crate::key_index::PlacesError;
+use crate::LogPosition;
+use crate::database::{IngestError, SourceDatabase};
+use crate::key_index::KeyIndexError;
 use crate::key_index::table::{ENTRY_BYTES, Entry, Header, hash};
 use crate::segment_name::IncarnationId;
 use etcd_file::{Progress, Scratch, ScratchSource};
@@ -11,19 +11,19 @@ use std::collections::BinaryHeap;
 use std::io::{self, Write};
 
 /// The number of entries that are sorted in memory (8 MiB).
-const RUN: usize = 1 << 18;
-const CHUNK: usize = 400;
+const RUN_ENTRIES: usize = 1 << 18;
+const CHUNK_ENTRIES: usize = 400;
 
 /// Writes the key index for all records of a database up to a position.
-pub fn build_places(
-    database: &Database<'_>,
+pub fn build_key_index(
+    database: &SourceDatabase<'_>,
     life: IncarnationId,
-    up_to: Position,
+    up_to: LogPosition,
     secret: [u64; 2],
     scratch: &dyn ScratchSource,
     progress: Progress<'_>,
     out: &mut dyn Write,
-) -> Result<(), EdgeError> {
+) -> Result<(), IngestError> {
     let header = Header {
         life,
         up_to,
@@ -31,12 +31,12 @@ pub fn build_places(
     };
     let mut runs = Runs::default();
     let mut run = Vec::new();
-    database.each_key(None, up_to, progress, |key, place| {
+    database.for_each_key(None, up_to, progress, |key, place| {
         run.push(Entry {
             hash: hash(secret, key),
             place,
         });
-        if run.len() == RUN {
+        if run.len() == RUN_ENTRIES {
             runs.add(&mut run, scratch)?;
         }
         Ok(())
@@ -47,7 +47,7 @@ pub fn build_places(
         false => out.write_all(&entry.to_bytes()),
     };
     if runs.file.is_none() {
-        for entry in newest_of(&mut run) {
+        for entry in newest_per_key(&mut run) {
             write(entry)?;
         }
         return Ok(());
@@ -59,7 +59,7 @@ pub fn build_places(
 }
 
 /// Sorts the entries by hash and keeps the newest of each key. `run` must be in revision order.
-fn newest_of(run: &mut Vec<Entry>) -> impl Iterator<Item = Entry> {
+fn newest_per_key(run: &mut Vec<Entry>) -> impl Iterator<Item = Entry> {
     run.sort_by_key(|entry| entry.hash);
     let mut entries = run.drain(..).peekable();
     std::iter::from_fn(move || {
@@ -86,11 +86,11 @@ impl Runs {
             None => self.file.insert(scratch.create()?),
         };
         let start = self.bytes;
-        let mut buf = Vec::with_capacity(CHUNK * ENTRY_BYTES);
-        let mut entries = newest_of(run).peekable();
+        let mut buf = Vec::with_capacity(CHUNK_ENTRIES * ENTRY_BYTES);
+        let mut entries = newest_per_key(run).peekable();
         while let Some(entry) = entries.next() {
             buf.extend(entry.to_bytes());
-            if buf.len() == CHUNK * ENTRY_BYTES || entries.peek().is_none() {
+            if buf.len() == CHUNK_ENTRIES * ENTRY_BYTES || entries.peek().is_none() {
                 file.append(&buf)?;
                 self.bytes += buf.len() as u64;
                 buf.clear();
@@ -101,7 +101,7 @@ impl Runs {
     }
 
     /// Writes the newest entry of each key, in hash order.
-    fn merge(self, write: &mut dyn FnMut(Entry) -> io::Result<()>) -> Result<(), PlacesError> {
+    fn merge(self, write: &mut dyn FnMut(Entry) -> io::Result<()>) -> Result<(), KeyIndexError> {
         let Some(file) = self.file else { return Ok(()) };
         let mut readers: Vec<_> = self
             .places
@@ -141,7 +141,7 @@ struct RunReader {
 impl RunReader {
     fn next(&mut self, file: &dyn Scratch) -> io::Result<Option<Entry>> {
         if self.chunk.is_empty() && !self.rest.is_empty() {
-            let bytes = (self.rest.end - self.rest.start).min((CHUNK * ENTRY_BYTES) as u64);
+            let bytes = (self.rest.end - self.rest.start).min((CHUNK_ENTRIES * ENTRY_BYTES) as u64);
             let mut buf = vec![0; bytes as usize];
             file.read_exact_at(&mut buf, self.rest.start)?;
             self.rest.start += bytes;

@@ -1,12 +1,12 @@
 //! Finds where a database continues the log, and writes its new changes as segments.
 
-use crate::batch::{Batch, Lookup, Origin, Writing};
-use crate::database::{Database, EdgeError};
-use crate::key_index::Places;
-use crate::record::Kind;
-use crate::segment_header::{Head, Mark};
+use crate::batch::{Batch, BatchLookup, SegmentOptions, SegmentOrigin};
+use crate::database::{IngestError, SourceDatabase};
+use crate::key_index::KeyIndex;
+use crate::record::LogRecordKind;
+use crate::segment_header::{RevisionMark, SegmentHeader};
 use crate::segment_name::IncarnationId;
-use crate::{Position, SegmentName};
+use crate::{LogPosition, SegmentName};
 use etcd_file::ScratchSource;
 use etcd_file::bolt::Cursor;
 use etcd_file::mvcc::Revision;
@@ -16,25 +16,25 @@ use std::io::{self, Write};
 
 /// The point from which the log continues.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Start {
+pub struct IngestStart {
     pub life: IncarnationId,
     /// Everything up to here is in the log, or was compacted before it was read.
-    pub after: Position,
+    pub after: LogPosition,
     /// The mark at which everything up to `after` had been read. `None` after a compaction gap.
-    pub(crate) before: Option<Mark>,
+    pub(crate) before: Option<RevisionMark>,
 }
 
-impl Start {
+impl IngestStart {
     /// Compares a database with the newest segment. Starts a new incarnation if it does not
     /// continue it.
-    pub fn of(
-        database: &Database<'_>,
+    pub fn for_database(
+        database: &SourceDatabase<'_>,
         cluster_id: u64,
-        newest: Option<&(SegmentName, Head)>,
-    ) -> Result<Self, EdgeError> {
+        newest: Option<&(SegmentName, SegmentHeader)>,
+    ) -> Result<Self, IngestError> {
         let compacted = database.compacted();
         let number = newest.map_or(0, |(name, _)| name.life.number);
-        let new_life = Start {
+        let new_life = IngestStart {
             life: IncarnationId {
                 number: number.saturating_add(1),
                 cluster_id,
@@ -48,7 +48,7 @@ impl Start {
         if name.life.cluster_id != cluster_id || !database.continues(head)? {
             return Ok(new_life);
         }
-        Ok(Start {
+        Ok(IngestStart {
             life: name.life,
             after: name.to.max(compacted),
             before: head.marks.last().copied().filter(|_| name.to >= compacted),
@@ -57,8 +57,8 @@ impl Start {
 
     /// Returns the start of the segment that follows this one.
     #[must_use]
-    pub fn after_segment(name: &SegmentName, head: &Head) -> Self {
-        Start {
+    pub fn after_segment(name: &SegmentName, head: &SegmentHeader) -> Self {
+        IngestStart {
             life: name.life,
             after: name.to,
             before: head.marks.last().copied(),
@@ -68,35 +68,35 @@ impl Start {
     /// Notes that etcd was still at `revision` at time `at`, unless the start already has a mark.
     #[must_use]
     pub fn unchanged_at(self, revision: i64, at: Timestamp) -> Self {
-        let before = self.before.or(Some(Mark::new(revision, at)));
-        Start { before, ..self }
+        let before = self.before.or(Some(RevisionMark::new(revision, at)));
+        IngestStart { before, ..self }
     }
 
     /// Returns whether the key index is from this incarnation and is not ahead of the log.
     #[must_use]
-    pub fn fits(&self, places: &Places<'_>) -> bool {
+    pub fn can_use_index(&self, places: &KeyIndex<'_>) -> bool {
         places.life() == self.life && places.up_to() <= self.after
     }
 
     /// Writes the database's changes since this start, one segment per file from `create`, and
     /// returns the headers. `taken_at` is when the snapshot was taken.
-    pub fn take<W: Write>(
+    pub fn ingest<W: Write>(
         &self,
-        (database, taken_at): (&Database<'_>, Timestamp),
-        places: &mut Places<'_>,
-        writing: Writing<'_>,
+        (database, taken_at): (&SourceDatabase<'_>, Timestamp),
+        places: &mut KeyIndex<'_>,
+        writing: SegmentOptions<'_>,
         scratch: &dyn ScratchSource,
         progress: etcd_file::Progress<'_>,
         create: &mut dyn FnMut() -> io::Result<W>,
-    ) -> Result<Vec<Head>, EdgeError> {
+    ) -> Result<Vec<SegmentHeader>, IngestError> {
         let behind = Some(places.up_to());
-        database.each_key(behind, self.after, progress, |key, newest| {
+        database.for_each_key(behind, self.after, progress, |key, newest| {
             places.set(key, newest);
             Ok(places.limit_memory(scratch)?)
         })?;
         places.set_up_to(self.after);
-        let read = Mark::new(database.revision()?, taken_at);
-        let mut lookup = InDatabase {
+        let read = RevisionMark::new(database.revision()?, taken_at);
+        let mut lookup = DatabaseLookup {
             database,
             records: database.records()?,
         };
@@ -104,7 +104,7 @@ impl Start {
         let mut after = self.after;
         while let Some(batch) = Batch::from_database(database, after, progress)? {
             after = batch.to();
-            let origin = Origin {
+            let origin = SegmentOrigin {
                 life: self.life,
                 marks: self.before.into_iter().chain([read]).collect(),
                 progress: database.progress(),
@@ -117,24 +117,24 @@ impl Start {
 }
 
 /// Looks up previous records and leases in a database.
-struct InDatabase<'d, 'f> {
-    database: &'d Database<'f>,
+struct DatabaseLookup<'d, 'f> {
+    database: &'d SourceDatabase<'f>,
     records: Option<Cursor<'d, 'f>>,
 }
 
-impl Lookup for InDatabase<'_, '_> {
+impl BatchLookup for DatabaseLookup<'_, '_> {
     fn record(
         &mut self,
         _: &[u8],
         revision: Revision,
-    ) -> Result<Option<(Kind, Vec<u8>)>, EdgeError> {
+    ) -> Result<Option<(LogRecordKind, Vec<u8>)>, IngestError> {
         match &mut self.records {
             Some(records) => self.database.record(records, revision),
             None => Ok(None),
         }
     }
 
-    fn lease_ttls(&self, ids: &BTreeSet<i64>) -> Result<BTreeMap<i64, i64>, EdgeError> {
-        self.database.leases(ids.iter().copied())
+    fn lease_ttls(&self, ids: &BTreeSet<i64>) -> Result<BTreeMap<i64, i64>, IngestError> {
+        self.database.lease_ttls(ids.iter().copied())
     }
 }

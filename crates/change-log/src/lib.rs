@@ -4,13 +4,13 @@
 //! minutes, so reading the newest changes often enough captures the complete history. This crate
 //! implements the format (see `docs/reference/backup-format.md`); callers open the files.
 //!
-//! - [`Database`], [`Start`]: ingest the newest changes of a database.
-//! - [`WatchBatch`], [`Continuity`]: ingest the same changes from a watch.
+//! - [`SourceDatabase`], [`IngestStart`]: ingest the newest changes of a database.
+//! - [`WatchBatch`], [`ContinuityCheck`]: ingest the same changes from a watch.
 //! - [`key_index`]: finds the record that a change replaced.
 //! - [`Segment`], [`merge`]: read and merge the files of the log.
-//! - [`History`]: queries the versions of keys.
-//! - [`Changes`], [`known_to`]: roll a database forward to a later revision.
-//! - [`compaction`], [`Limits`]: decide what to merge, thin and remove, and the disk budget.
+//! - [`LogHistory`]: queries the versions of keys.
+//! - [`RollForwardChanges`], [`covered_until`]: roll a database forward to a later revision.
+//! - [`compaction`], [`DailyDiskLimits`]: decide what to merge, thin and remove, and the disk budget.
 
 mod batch;
 mod bounded_reader;
@@ -35,23 +35,23 @@ mod segment_name;
 mod watch;
 mod writer;
 
-pub use batch::Writing;
-pub use coverage::known_to;
-pub use database::{Database, EdgeError};
-pub use disk_budget::{Limits, limit_now};
+pub use batch::SegmentOptions;
+pub use coverage::covered_until;
+pub use database::{IngestError, SourceDatabase};
+pub use disk_budget::{DailyDiskLimits, budget_for_free_space};
 pub use error::SegmentError;
-pub use history::{Around, History, State, Version};
-pub use index_builder::build_places;
-pub use ingest::Start;
-pub use merged_segments::{InSegment, MergeError, Merged, merge};
-pub use position::{NotAPosition, Position};
-pub use record::{Kind, MAX_RECORD_BYTES, Record};
-pub use replay::{Changes, ChangesError};
-pub use same_history::has_same_past;
-pub use segment::{Records, Segment};
-pub use segment_header::{Head, LastRecord, Mark, Progress};
-pub use segment_name::{IncarnationId, NotASegment, SegmentName};
+pub use history::{BracketingMarks, KeyVersion, LogHistory, LoggedKeyState};
+pub use index_builder::build_key_index;
+pub use ingest::IngestStart;
+pub use merged_segments::{IndexedSegmentError, MergeError, MergedRecords, merge};
+pub use position::{LogPosition, ParsePositionError};
+pub use record::{LogRecord, LogRecordKind, MAX_RECORD_BYTES};
+pub use replay::{RollForwardChanges, RollForwardError};
+pub use same_history::is_same_incarnation;
+pub use segment::{Segment, SegmentCursor};
+pub use segment_header::{LastRecord, RaftProgress, RevisionMark, SegmentHeader};
+pub use segment_name::{IncarnationId, ParseSegmentNameError, SegmentName};
 pub use watch::{
-    Continuity, Discontinuity, InvalidEvent, WatchBatch, WatchResponse, WatchedChange,
+    ContinuityCheck, Discontinuity, InvalidEvent, WatchBatch, WatchResponse, WatchedChange,
 };
 pub use writer::SegmentWriter;

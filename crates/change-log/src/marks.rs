@@ -1,7 +1,7 @@
 //! Stores the marks of a history, delta-encoded. A busy cluster has one per second, or 604,800 a
 //! week. Each takes about 3 bytes here instead of 24.
 
-use crate::Mark;
+use crate::RevisionMark;
 use etcd_file::wire::{varint, write_varint};
 use jiff::Timestamp;
 use std::cmp::Reverse;
@@ -19,7 +19,7 @@ pub(crate) struct Marks {
 }
 
 struct Chunk {
-    first: Mark,
+    first: RevisionMark,
     /// The earliest time in this chunk and all later ones. Unlike the times themselves, these are
     /// in order.
     earliest: Timestamp,
@@ -28,7 +28,7 @@ struct Chunk {
 }
 
 impl Marks {
-    pub(crate) fn new(mut marks: Vec<Mark>) -> Self {
+    pub(crate) fn new(mut marks: Vec<RevisionMark>) -> Self {
         marks.sort_unstable();
         Self::from_sorted(marks.into_iter())
     }
@@ -47,7 +47,7 @@ impl Marks {
         }))
     }
 
-    fn from_sorted(sorted: impl Iterator<Item = Mark>) -> Self {
+    fn from_sorted(sorted: impl Iterator<Item = RevisionMark>) -> Self {
         let mut marks = Marks::default();
         let (mut previous, mut count) = (None, 0usize);
         for mark in sorted {
@@ -77,7 +77,7 @@ impl Marks {
         marks
     }
 
-    fn iter_from(&self, chunk: usize) -> impl Iterator<Item = Mark> {
+    fn iter_from(&self, chunk: usize) -> impl Iterator<Item = RevisionMark> {
         let chunks = self.chunks.get(chunk..).unwrap_or_default();
         chunks.iter().enumerate().flat_map(move |(index, chunk)| {
             let next = chunks.get(index + 1);
@@ -89,7 +89,10 @@ impl Marks {
     }
 
     /// Returns the last mark below a revision, and the mark after it.
-    pub(crate) fn around_revision(&self, revision: i64) -> (Option<Mark>, Option<Mark>) {
+    pub(crate) fn around_revision(
+        &self,
+        revision: i64,
+    ) -> (Option<RevisionMark>, Option<RevisionMark>) {
         let is_below = |chunk: &Chunk| chunk.first.revision < revision;
         let chunk = self.chunks.partition_point(is_below).saturating_sub(1);
         let mut before = None;
@@ -104,7 +107,10 @@ impl Marks {
 
     /// Returns the last mark at or before a time, and the mark after it. Times are not ordered,
     /// because a clock can be set back.
-    pub(crate) fn around_time(&self, time: Timestamp) -> (Option<Mark>, Option<Mark>) {
+    pub(crate) fn around_time(
+        &self,
+        time: Timestamp,
+    ) -> (Option<RevisionMark>, Option<RevisionMark>) {
         let (mut before, mut next) = (None, None);
         let chunks = self.chunks.partition_point(|chunk| chunk.earliest <= time);
         let marks = self.iter_from(chunks.saturating_sub(1));
@@ -120,7 +126,7 @@ impl Marks {
 }
 
 /// Negative differences wrap around. They are rare, and take ten bytes.
-fn encode(previous: Mark, mark: Mark, out: &mut Vec<u8>) {
+fn encode(previous: RevisionMark, mark: RevisionMark, out: &mut Vec<u8>) {
     for number in [
         mark.revision.wrapping_sub(previous.revision),
         mark.at.as_second().wrapping_sub(previous.at.as_second()),
@@ -130,12 +136,12 @@ fn encode(previous: Mark, mark: Mark, out: &mut Vec<u8>) {
     }
 }
 
-fn decode(previous: Mark, bytes: &[u8]) -> Option<(Mark, &[u8])> {
+fn decode(previous: RevisionMark, bytes: &[u8]) -> Option<(RevisionMark, &[u8])> {
     let (revisions, rest) = varint(bytes)?;
     let (seconds, rest) = varint(rest)?;
     let (nanosecond, rest) = varint(rest)?;
     let second = previous.at.as_second().wrapping_add(seconds.cast_signed());
-    let mark = Mark {
+    let mark = RevisionMark {
         revision: previous.revision.wrapping_add(revisions.cast_signed()),
         at: Timestamp::new(second, nanosecond.cast_signed().try_into().ok()?).ok()?,
     };
@@ -147,9 +153,9 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn mark() -> impl Strategy<Value = Mark> {
+    fn mark() -> impl Strategy<Value = RevisionMark> {
         let revision = prop_oneof![20 => 0..200i64, 1 => any::<i64>()];
-        (revision, -5..200i64, 0..2i32).prop_map(|(revision, second, nanosecond)| Mark {
+        (revision, -5..200i64, 0..2i32).prop_map(|(revision, second, nanosecond)| RevisionMark {
             revision,
             at: Timestamp::new(second, nanosecond).unwrap(),
         })

@@ -1,10 +1,10 @@
 //! Reads several segments as one ordered stream of records, and merges them into a new segment.
 
-use crate::bounded_reader::{Shared, Window, window_bytes};
+use crate::bounded_reader::{SegmentWindow, SharedBlockCache, window_bytes};
 use crate::error::SegmentError;
-use crate::record::Record;
+use crate::record::LogRecord;
 use crate::segment::Segment;
-use crate::segment_header::{Head, Mark};
+use crate::segment_header::{RevisionMark, SegmentHeader};
 use crate::writer::SegmentWriter;
 use etcd_file::mvcc::Revision;
 use std::cmp::Reverse;
@@ -17,41 +17,41 @@ const BUDGET_BYTES: usize = 16 << 20;
 /// An error in one of several segments.
 #[derive(Debug, thiserror::Error)]
 #[error("{error}")]
-pub struct InSegment {
+pub struct IndexedSegmentError {
     /// The index of the segment that failed.
     pub index: usize,
     pub error: SegmentError,
 }
 
-fn in_segment(index: usize) -> impl Fn(SegmentError) -> InSegment {
-    move |error| InSegment { index, error }
+fn in_segment(index: usize) -> impl Fn(SegmentError) -> IndexedSegmentError {
+    move |error| IndexedSegmentError { index, error }
 }
 
 /// A cursor over several segments of one incarnation. Yields each record once, ordered by key and
 /// then by revision.
-pub struct Merged<'s, 'f> {
+pub struct MergedRecords<'s, 'f> {
     /// In the order of the segments.
-    windows: Vec<Window<'s, 'f>>,
-    shared: Shared,
+    windows: Vec<SegmentWindow<'s, 'f>>,
+    shared: SharedBlockCache,
     /// The next record of each segment that has one, except the segment of `current`.
-    waiting: BinaryHeap<Reverse<Next>>,
-    current: Option<Next>,
+    waiting: BinaryHeap<Reverse<QueuedRecord>>,
+    current: Option<QueuedRecord>,
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Next {
+struct QueuedRecord {
     key: Vec<u8>,
     revision: Revision,
     segment: usize,
 }
 
-impl<'s, 'f> Merged<'s, 'f> {
+impl<'s, 'f> MergedRecords<'s, 'f> {
     /// Opens a cursor over the keys with `prefix`. Uses at most 16 MiB plus one block of memory,
     /// for any number of segments.
-    pub fn of(
+    pub fn new(
         segments: impl Iterator<Item = &'s Segment<'f>>,
         prefix: &[u8],
-    ) -> Result<Self, InSegment>
+    ) -> Result<Self, IndexedSegmentError>
     where
         'f: 's,
     {
@@ -62,11 +62,11 @@ impl<'s, 'f> Merged<'s, 'f> {
         segments: Vec<&'s Segment<'f>>,
         prefix: &[u8],
         budget_bytes: usize,
-    ) -> Result<Self, InSegment> {
-        let shared = Shared::new(prefix, window_bytes(&segments, budget_bytes));
+    ) -> Result<Self, IndexedSegmentError> {
+        let shared = SharedBlockCache::new(prefix, window_bytes(&segments, budget_bytes));
         let windows = segments.into_iter().enumerate();
-        let windows = windows.map(|(index, segment)| Window::new(segment, index, &shared));
-        let mut merged = Merged {
+        let windows = windows.map(|(index, segment)| SegmentWindow::new(segment, index, &shared));
+        let mut merged = MergedRecords {
             windows: windows.collect(),
             shared,
             waiting: BinaryHeap::new(),
@@ -79,16 +79,16 @@ impl<'s, 'f> Merged<'s, 'f> {
     }
 
     /// Queues the next record of a segment. `key` is a buffer to reuse.
-    fn advance(&mut self, segment: usize, mut key: Vec<u8>) -> Result<(), InSegment> {
+    fn advance(&mut self, segment: usize, mut key: Vec<u8>) -> Result<(), IndexedSegmentError> {
         let Some(window) = self.windows.get_mut(segment) else {
             return Ok(());
         };
         let failed = in_segment(segment);
         window.advance(&mut self.shared).map_err(&failed)?;
         if let Some(record) = window.current(&mut self.shared).map_err(&failed)? {
-            let (next_key, revision) = record.order();
+            let (next_key, revision) = record.sort_key();
             next_key.clone_into(&mut key);
-            self.waiting.push(Reverse(Next {
+            self.waiting.push(Reverse(QueuedRecord {
                 key,
                 revision,
                 segment,
@@ -100,9 +100,9 @@ impl<'s, 'f> Merged<'s, 'f> {
     /// Returns the next record and the index of the newest segment that has it.
     // Not an iterator: the record is in a block that the next call may replace.
     #[allow(clippy::should_implement_trait)]
-    pub fn next(&mut self) -> Result<Option<(Record<'_>, usize)>, InSegment> {
+    pub fn next(&mut self) -> Result<Option<(LogRecord<'_>, usize)>, IndexedSegmentError> {
         loop {
-            if let Some(Next { segment, key, .. }) = self.current.take() {
+            if let Some(QueuedRecord { segment, key, .. }) = self.current.take() {
                 self.advance(segment, key)?;
             }
             self.current = self.waiting.pop().map(|Reverse(next)| next);
@@ -131,7 +131,7 @@ impl<'s, 'f> Merged<'s, 'f> {
 #[non_exhaustive]
 pub enum MergeError {
     #[error(transparent)]
-    Segment(#[from] InSegment),
+    Segment(#[from] IndexedSegmentError),
     #[error(transparent)]
     Write(#[from] io::Error),
     /// There is a gap between the segments, or there are no segments.
@@ -145,8 +145,8 @@ pub fn merge(
     left_out: &[&str],
     level: i32,
     out: &mut dyn Write,
-) -> Result<Head, MergeError> {
-    let mut head = joined(segments).ok_or(MergeError::Apart)?;
+) -> Result<SegmentHeader, MergeError> {
+    let mut head = merged_header(segments).ok_or(MergeError::Apart)?;
     for prefix in left_out {
         if !head.left_out.iter().any(|known| known == prefix) {
             head.left_out.push((*prefix).to_string());
@@ -158,7 +158,7 @@ pub fn merge(
             .any(|prefix| key.starts_with(prefix.as_bytes()))
     };
     let mut writer = SegmentWriter::new(out, level)?;
-    let mut merged = Merged::of(segments.iter(), b"")?;
+    let mut merged = MergedRecords::new(segments.iter(), b"")?;
     while let Some((record, _)) = merged.next()? {
         if !is_left_out(record.key) {
             writer.push(&record)?;
@@ -171,14 +171,14 @@ pub fn merge(
 }
 
 /// Combines the headers. Returns `None` if the segments are not contiguous.
-fn joined(segments: &[Segment<'_>]) -> Option<Head> {
+fn merged_header(segments: &[Segment<'_>]) -> Option<SegmentHeader> {
     let heads = || segments.iter().map(Segment::head);
     let follow = heads().zip(heads().skip(1)).all(|(one, next)| {
         let names = one.name().zip(next.name());
         names.is_some_and(|(one, next)| one.is_followed_by(&next))
     });
     let (first, last) = (heads().next()?, heads().next_back().filter(|_| follow)?);
-    let mut marks: Vec<Mark> = heads()
+    let mut marks: Vec<RevisionMark> = heads()
         .flat_map(|head| head.marks.iter().copied())
         .collect();
     marks.sort_by_key(|mark| mark.revision);
@@ -190,7 +190,7 @@ fn joined(segments: &[Segment<'_>]) -> Option<Head> {
     for head in heads() {
         leases.extend(&head.leases);
     }
-    Some(Head {
+    Some(SegmentHeader {
         after: first.after.clone(),
         marks,
         without_base: heads().map(|head| head.without_base).sum(),
@@ -203,7 +203,7 @@ fn joined(segments: &[Segment<'_>]) -> Option<Head> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::segment_header::{LastRecord, Progress, VERSION};
+    use crate::segment_header::{LastRecord, RaftProgress, VERSION};
     use proptest::prelude::*;
     use test_support::etcd_content::key_value;
 
@@ -220,22 +220,22 @@ mod tests {
                 sub: 0,
             };
             writer
-                .push(&Record::of(revision, false, &stored).unwrap())
+                .push(&LogRecord::parse(revision, false, &stored).unwrap())
                 .unwrap();
         }
-        let mut head = Head {
+        let mut head = SegmentHeader {
             version: VERSION,
             life: 1,
             cluster_id: "7".into(),
             after: "0".into(),
             to: "9".into(),
-            marks: vec![Mark::new(9, jiff::Timestamp::UNIX_EPOCH)],
+            marks: vec![RevisionMark::new(9, jiff::Timestamp::UNIX_EPOCH)],
             last: LastRecord {
                 revision: 9,
                 sub: 0,
                 crc32c: 0,
             },
-            progress: Progress::default(),
+            progress: RaftProgress::default(),
             records: 0,
             without_base: 0,
             left_out: Vec::new(),
@@ -266,7 +266,7 @@ mod tests {
             }
             let segments: Vec<_> = all.iter().map(segment).collect();
             let segments = segments.iter().collect();
-            let mut merged = Merged::with_budget(segments, prefix.as_bytes(), budget_bytes).unwrap();
+            let mut merged = MergedRecords::with_budget(segments, prefix.as_bytes(), budget_bytes).unwrap();
             let mut found = Vec::new();
             while let Some((record, index)) = merged.next().unwrap() {
                 let key = String::from_utf8(record.key.to_vec()).unwrap();

@@ -7,13 +7,13 @@ use std::str::FromStr;
 /// The last change that was read. This is usually the end of a revision, but a transaction that
 /// does not fit in memory is read in parts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Position(Revision);
+pub struct LogPosition(Revision);
 
-impl Position {
+impl LogPosition {
     /// Returns the position after all changes of a revision.
     #[must_use]
     pub fn end_of(main: i64) -> Self {
-        Position(Revision {
+        LogPosition(Revision {
             main,
             sub: i64::MAX,
         })
@@ -22,7 +22,7 @@ impl Position {
     /// Returns the position just after this change.
     #[must_use]
     pub fn at(revision: Revision) -> Self {
-        Position(revision)
+        LogPosition(revision)
     }
 
     #[must_use]
@@ -32,7 +32,7 @@ impl Position {
 
     /// Returns the last revision that is included completely.
     #[must_use]
-    pub fn complete(self) -> i64 {
+    pub fn last_complete_revision(self) -> i64 {
         match self.0.sub {
             i64::MAX => self.0.main,
             _ => self.0.main.saturating_sub(1),
@@ -65,7 +65,7 @@ impl Position {
     }
 }
 
-impl fmt::Display for Position {
+impl fmt::Display for LogPosition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0.sub {
             i64::MAX => write!(f, "{}", self.0.main),
@@ -76,20 +76,20 @@ impl fmt::Display for Position {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("expected a revision such as 12345 or 12345.6")]
-pub struct NotAPosition;
+pub struct ParsePositionError;
 
-impl FromStr for Position {
-    type Err = NotAPosition;
+impl FromStr for LogPosition {
+    type Err = ParsePositionError;
 
-    fn from_str(text: &str) -> Result<Self, NotAPosition> {
+    fn from_str(text: &str) -> Result<Self, ParsePositionError> {
         let number = |digits: &str| {
             let is_plain = digits.bytes().all(|byte| byte.is_ascii_digit());
             let number = digits.parse::<i64>().ok().filter(|_| is_plain);
-            number.ok_or(NotAPosition)
+            number.ok_or(ParsePositionError)
         };
         Ok(match text.split_once('.') {
-            None => Position::end_of(number(text)?),
-            Some((main, sub)) => Position(Revision {
+            None => LogPosition::end_of(number(text)?),
+            Some((main, sub)) => LogPosition(Revision {
                 main: number(main)?,
                 sub: number(sub)?,
             }),

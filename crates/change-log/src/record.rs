@@ -1,6 +1,6 @@
 //! Encodes and decodes log records, each of which is one change to one key.
 
-use etcd_file::bolt::Value;
+use etcd_file::bolt::ElementValue;
 use etcd_file::mvcc::{KeyValue, Revision};
 use etcd_file::wire::{length_prefixed, varint, write_varint};
 use std::ops::Range;
@@ -10,7 +10,7 @@ use std::ops::Range;
 pub const MAX_RECORD_BYTES: usize = 8 << 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum LogRecordKind {
     Put,
     Deletion,
     /// A put whose value was too large for the log.
@@ -19,9 +19,9 @@ pub enum Kind {
 
 /// One change to one key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Record<'r> {
+pub struct LogRecord<'r> {
     pub revision: Revision,
-    pub kind: Kind,
+    pub kind: LogRecordKind,
     pub key: &'r [u8],
     /// The `mvccpb.KeyValue` message as etcd stored it.
     pub stored: &'r [u8],
@@ -40,18 +40,18 @@ fn part(bytes: &[u8], range: Range<u64>) -> &[u8] {
 }
 
 fn decode(stored: &[u8]) -> Option<KeyValue> {
-    KeyValue::decode(&mut Value::whole(stored)).ok()
+    KeyValue::decode(&mut ElementValue::from_slice(stored)).ok()
 }
 
-impl<'r> Record<'r> {
+impl<'r> LogRecord<'r> {
     /// Parses a record from the database. Returns `None` if it is corrupt.
     #[must_use]
-    pub fn of(revision: Revision, is_deletion: bool, stored: &'r [u8]) -> Option<Self> {
-        Some(Record {
+    pub fn parse(revision: Revision, is_deletion: bool, stored: &'r [u8]) -> Option<Self> {
+        Some(LogRecord {
             revision,
             kind: match is_deletion {
-                true => Kind::Deletion,
-                false => Kind::Put,
+                true => LogRecordKind::Deletion,
+                false => LogRecordKind::Put,
             },
             key: part(stored, decode(stored)?.key),
             stored,
@@ -60,33 +60,33 @@ impl<'r> Record<'r> {
 
     /// Decodes the numeric fields and the location of the value in `stored`.
     #[must_use]
-    pub fn content(&self) -> KeyValue {
+    pub fn key_value(&self) -> KeyValue {
         decode(self.stored).unwrap_or_default()
     }
 
     /// Returns the value, or `None` for a deletion or a value that was too large for the log.
     #[must_use]
     pub fn value(&self) -> Option<&'r [u8]> {
-        (self.kind == Kind::Put).then(|| part(self.stored, self.content().value))
+        (self.kind == LogRecordKind::Put).then(|| part(self.stored, self.key_value().value))
     }
 
     /// Returns whether the key existed before this change.
     pub(crate) fn has_predecessor(&self) -> bool {
-        self.kind == Kind::Deletion || self.content().version > 1
+        self.kind == LogRecordKind::Deletion || self.key_value().version > 1
     }
 
     /// Returns the record's sort key within a segment.
-    pub(crate) fn order(&self) -> (&'r [u8], Revision) {
+    pub(crate) fn sort_key(&self) -> (&'r [u8], Revision) {
         (self.key, self.revision)
     }
 
     pub(crate) fn write(&self, out: &mut Vec<u8>) {
         let (main, sub) = (self.revision.main, self.revision.sub.cast_unsigned());
         let kind = match self.kind {
-            Kind::Put if self.content().mod_revision == main => PUT,
-            Kind::Put => PUT_WITH_REVISION,
-            Kind::Deletion => DELETION,
-            Kind::PutWithoutValue => PUT_WITHOUT_VALUE,
+            LogRecordKind::Put if self.key_value().mod_revision == main => PUT,
+            LogRecordKind::Put => PUT_WITH_REVISION,
+            LogRecordKind::Deletion => DELETION,
+            LogRecordKind::PutWithoutValue => PUT_WITHOUT_VALUE,
         };
         write_varint(out, sub << 2 | kind);
         if kind != PUT {
@@ -99,15 +99,15 @@ impl<'r> Record<'r> {
 
 /// The location of a record's fields in a block.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct RecordPlace {
+pub(crate) struct RecordLocation {
     revision: Revision,
-    kind: Kind,
+    kind: LogRecordKind,
     key: Range<usize>,
     /// The last field of the record.
     stored: Range<usize>,
 }
 
-impl RecordPlace {
+impl RecordLocation {
     /// Parses the record that starts at `start`.
     pub(crate) fn at(block: &[u8], start: usize) -> Option<Self> {
         let bytes = block.get(start..)?;
@@ -120,15 +120,15 @@ impl RecordPlace {
         let content = decode(stored)?;
         let end = block.len() - rest.len();
         let stored = end - stored.len()..end;
-        Some(RecordPlace {
+        Some(RecordLocation {
             revision: Revision {
                 main: main.map_or(content.mod_revision, u64::cast_signed),
                 sub: (head >> 2).cast_signed(),
             },
             kind: match head & 3 {
-                DELETION => Kind::Deletion,
-                PUT_WITHOUT_VALUE => Kind::PutWithoutValue,
-                _ => Kind::Put,
+                DELETION => LogRecordKind::Deletion,
+                PUT_WITHOUT_VALUE => LogRecordKind::PutWithoutValue,
+                _ => LogRecordKind::Put,
             },
             key: stored.start + content.key.start as usize..stored.start + content.key.end as usize,
             stored,
@@ -139,8 +139,8 @@ impl RecordPlace {
         self.stored.end
     }
 
-    pub(crate) fn record<'b>(&self, block: &'b [u8]) -> Option<Record<'b>> {
-        Some(Record {
+    pub(crate) fn record<'b>(&self, block: &'b [u8]) -> Option<LogRecord<'b>> {
+        Some(LogRecord {
             revision: self.revision,
             kind: self.kind,
             key: block.get(self.key.clone())?,
@@ -178,18 +178,18 @@ mod tests {
     }
 
     #[test]
-    fn a_record_is_read_as_it_was_stored() {
+    fn log_records_round_trip() {
         let put = key_value(b"/a", 5, 7, 2, b"value", 9);
         let deletion = key_value(b"/a", 0, 0, 0, b"", 0);
         let long = without_value(b"/a", &decode(&put).unwrap());
         let records = [
-            Record::of(revision(7, 3), false, &put).unwrap(),
-            Record::of(revision(8, 0), true, &deletion).unwrap(),
+            LogRecord::parse(revision(7, 3), false, &put).unwrap(),
+            LogRecord::parse(revision(8, 0), true, &deletion).unwrap(),
             // The marker record of a revision bump is empty.
-            Record::of(revision(1_000_000_000, 0), false, b"").unwrap(),
-            Record {
-                kind: Kind::PutWithoutValue,
-                ..Record::of(revision(7, 0), false, &long).unwrap()
+            LogRecord::parse(revision(1_000_000_000, 0), false, b"").unwrap(),
+            LogRecord {
+                kind: LogRecordKind::PutWithoutValue,
+                ..LogRecord::parse(revision(7, 0), false, &long).unwrap()
             },
         ];
         let mut bytes = Vec::new();
@@ -198,13 +198,13 @@ mod tests {
         }
         let mut at = 0;
         for record in &records {
-            let place = RecordPlace::at(&bytes, at).unwrap();
+            let place = RecordLocation::at(&bytes, at).unwrap();
             assert_eq!(place.record(&bytes), Some(*record));
             at = place.end();
         }
         assert_eq!(at, bytes.len());
         assert_eq!(records[0].value(), Some(&b"value"[..]));
         assert_eq!(records[3].value(), None);
-        assert_eq!(records[3].content().lease, 9);
+        assert_eq!(records[3].key_value().lease, 9);
     }
 }

@@ -3,20 +3,20 @@
 //! Usually only the newest change of each key keeps its value. The others are needed because etcd
 //! counts each key's changes at startup.
 
-use crate::coverage::known_to;
-use crate::database::{Database, EdgeError};
-use crate::merged_segments::{InSegment, Merged};
-use crate::record::{Kind, Record, without_value};
-use crate::{History, Position, SegmentError};
+use crate::coverage::covered_until;
+use crate::database::{IngestError, SourceDatabase};
+use crate::merged_segments::{IndexedSegmentError, MergedRecords};
+use crate::record::{LogRecord, LogRecordKind, without_value};
+use crate::{LogHistory, LogPosition, SegmentError};
 use etcd_file::finding::printable;
 use etcd_file::mvcc::{RecordKey, Revision};
-use etcd_file::sorter::{Sorted, Sorter};
+use etcd_file::sorter::{SortedRecords, Sorter};
 use etcd_file::{Progress, ScratchSource};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 /// This many matching records show that the log and the database are from the same incarnation.
-const COMPARED: usize = 1000;
+const RECORDS_TO_COMPARE: usize = 1000;
 /// How many segments are read at once. Each needs a block in memory. A change that is superseded
 /// only in a later group keeps its value.
 const MAX_MERGED: usize = 24;
@@ -27,11 +27,11 @@ const MAX_LEASES: usize = 1 << 19;
 
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub enum ChangesError {
+pub enum RollForwardError {
     #[error("cannot use the change log: {0}")]
-    Segment(#[from] InSegment),
+    Segment(#[from] IndexedSegmentError),
     #[error(transparent)]
-    Database(#[from] EdgeError),
+    Database(#[from] IngestError),
     #[error("cannot read or write a temporary file: {0}")]
     Scratch(#[from] io::Error),
     #[error("changes after revision {after} are missing from the change log")]
@@ -56,8 +56,8 @@ pub enum ChangesError {
 }
 
 /// The changes that roll a database forward, ordered by revision.
-pub struct Changes {
-    sorted: Sorted,
+pub struct RollForwardChanges {
+    sorted: SortedRecords,
     after: Revision,
     to: i64,
     leases: BTreeSet<i64>,
@@ -65,19 +65,19 @@ pub struct Changes {
 }
 
 /// An owned record, held until it is known whether a later one supersedes it.
-struct Waiting {
+struct PendingRecord {
     key: RecordKey,
-    kind: Kind,
+    kind: LogRecordKind,
     of: Vec<u8>,
     stored: Vec<u8>,
 }
 
-impl Waiting {
-    fn of(record: &Record<'_>) -> Self {
-        Waiting {
+impl PendingRecord {
+    fn new(record: &LogRecord<'_>) -> Self {
+        PendingRecord {
             key: RecordKey {
                 revision: record.revision,
-                tombstone: record.kind == Kind::Deletion,
+                tombstone: record.kind == LogRecordKind::Deletion,
             },
             kind: record.kind,
             of: record.key.to_vec(),
@@ -85,8 +85,8 @@ impl Waiting {
         }
     }
 
-    fn record(&self) -> Record<'_> {
-        Record {
+    fn record(&self) -> LogRecord<'_> {
+        LogRecord {
             revision: self.key.revision,
             kind: self.kind,
             key: &self.of,
@@ -95,32 +95,35 @@ impl Waiting {
     }
 }
 
-fn in_segment(error: SegmentError) -> ChangesError {
-    ChangesError::Segment(InSegment { index: 0, error })
+fn in_segment(error: SegmentError) -> RollForwardError {
+    RollForwardError::Segment(IndexedSegmentError { index: 0, error })
 }
 
 /// Returns whether the database has the record, or `None` if it may have been compacted.
-fn has(database: &Database<'_>, record: &Record<'_>) -> Result<Option<bool>, EdgeError> {
+fn database_has_record(
+    database: &SourceDatabase<'_>,
+    record: &LogRecord<'_>,
+) -> Result<Option<bool>, IngestError> {
     let Some(mut records) = database.records()? else {
         return Ok(Some(false));
     };
     Ok(match database.record(&mut records, record.revision)? {
         Some((_, stored)) => Some(stored == record.stored),
-        None if record.kind == Kind::Deletion => None,
+        None if record.kind == LogRecordKind::Deletion => None,
         None => Some(false),
     })
 }
 
-impl History<'_> {
+impl LogHistory<'_> {
     /// Returns whether a database is an earlier state of this log's incarnation. The records that
     /// were logged up to the database's revision must match it.
-    pub fn continues(&self, database: &Database<'_>) -> Result<bool, ChangesError> {
+    pub fn continues(&self, database: &SourceDatabase<'_>) -> Result<bool, RollForwardError> {
         let revision = database.revision()?;
-        let end = Position::end_of(revision);
+        let end = LogPosition::end_of(revision);
         let mut compared = 0;
         // The segment in which the database ends, and the one after it.
         let mut near = self
-            .opened()
+            .named_segments()
             .filter(|(name, _)| name.to >= end && name.after <= end);
         // Every cluster starts empty, so there is nothing to compare.
         if revision == FIRST_REVISION {
@@ -134,15 +137,15 @@ impl History<'_> {
                 compared += 1;
             }
             let mut records = segment.records(b"").map_err(in_segment)?;
-            let mut newest: Option<Waiting> = None;
-            while compared < COMPARED {
+            let mut newest: Option<PendingRecord> = None;
+            while compared < RECORDS_TO_COMPARE {
                 let next = records.current();
                 let next = next.map(|record| (record, record.revision.main <= revision));
-                let is_replaced = |one: &Waiting| {
+                let is_replaced = |one: &PendingRecord| {
                     next.is_some_and(|(next, is_before)| is_before && next.key == one.of)
                 };
                 if let Some(one) = newest.take_if(|one| !is_replaced(one)) {
-                    match has(database, &one.record())? {
+                    match database_has_record(database, &one.record())? {
                         Some(true) => compared += 1,
                         Some(false) => return Ok(false),
                         None => {}
@@ -151,7 +154,7 @@ impl History<'_> {
                 let Some((record, is_before)) = next else {
                     break;
                 };
-                newest = is_before.then(|| Waiting::of(&record));
+                newest = is_before.then(|| PendingRecord::new(&record));
                 records.advance().map_err(in_segment)?;
             }
         }
@@ -159,12 +162,15 @@ impl History<'_> {
     }
 
     /// Returns the revision of a logged change that is missing from the database or differs in it.
-    pub fn contradiction(&self, database: &Database<'_>) -> Result<Option<i64>, ChangesError> {
+    pub fn find_contradiction(
+        &self,
+        database: &SourceDatabase<'_>,
+    ) -> Result<Option<i64>, RollForwardError> {
         let (compacted, revision) = (database.compacted(), database.revision()?);
         let Some(mut stored) = database.records()? else {
             return Ok(None);
         };
-        for (_, segment) in self.opened() {
+        for (_, segment) in self.named_segments() {
             let mut records = segment.records(b"").map_err(in_segment)?;
             while let Some(record) = records.current() {
                 let is_consistent = match database.record(&mut stored, record.revision)? {
@@ -181,24 +187,24 @@ impl History<'_> {
     }
 
     /// Returns the changes after the database's revision, up to and including `to`.
-    pub fn changes(
+    pub fn changes_up_to(
         &self,
-        database: &Database<'_>,
+        database: &SourceDatabase<'_>,
         to: i64,
         scratch: &dyn ScratchSource,
         progress: Progress<'_>,
-    ) -> Result<Changes, ChangesError> {
+    ) -> Result<RollForwardChanges, RollForwardError> {
         let after = database.revision()?;
-        let known = known_to(self.segments(), after);
+        let known = covered_until(self.segments(), after);
         if known < to {
-            return Err(ChangesError::Missing { after: known });
+            return Err(RollForwardError::Missing { after: known });
         }
         if !self.continues(database)? {
-            return Err(ChangesError::OtherLife);
+            return Err(RollForwardError::OtherLife);
         }
-        let (start, end) = (Position::end_of(after), Position::end_of(to));
+        let (start, end) = (LogPosition::end_of(after), LogPosition::end_of(to));
         let between = self
-            .opened()
+            .named_segments()
             .filter(|(name, _)| name.to > start && name.after < end);
         let between: Vec<_> = between.collect();
         // Keys that any one segment omits cannot be rolled forward.
@@ -208,8 +214,8 @@ impl History<'_> {
             let mut prefixes = left_out.iter();
             prefixes.any(|prefix| key.starts_with(prefix.as_bytes()))
         };
-        let mut sorting = Sorting {
-            sorter: Sorter::of_all(scratch),
+        let mut sorting = ChangeSorter {
+            sorter: Sorter::keep_all(scratch),
             leases: BTreeSet::new(),
         };
         for group in between.chunks(MAX_MERGED) {
@@ -217,18 +223,18 @@ impl History<'_> {
                 continue;
             };
             let (start, end) = (start.max(first.after), end.min(last.to));
-            let mut merged = Merged::of(group.iter().map(|(_, segment)| *segment), b"")?;
-            let mut waiting: Option<Waiting> = None;
+            let mut merged = MergedRecords::new(group.iter().map(|(_, segment)| *segment), b"")?;
+            let mut waiting: Option<PendingRecord> = None;
             while let Some((record, _)) = merged.next()? {
                 if progress(record.stored.len() as u64).is_break() {
-                    return Err(ChangesError::Stopped);
+                    return Err(RollForwardError::Stopped);
                 }
                 // Segments also hold the records that their changes replaced.
                 let is_change = !start.includes(record.revision) && end.includes(record.revision);
                 if !is_change || is_left_out(record.key) {
                     continue;
                 }
-                if let Some(before) = waiting.replace(Waiting::of(&record)) {
+                if let Some(before) = waiting.replace(PendingRecord::new(&record)) {
                     sorting.add(&before, before.of == record.key)?;
                 }
             }
@@ -236,7 +242,7 @@ impl History<'_> {
                 sorting.add(&last, false)?;
             }
         }
-        Ok(Changes {
+        Ok(RollForwardChanges {
             sorted: sorting.sorter.finish()?,
             after: Revision {
                 main: after,
@@ -250,14 +256,17 @@ impl History<'_> {
 
     /// Returns the TTLs in seconds by lease ID, omitting leases that had expired when they were
     /// logged.
-    pub fn ttls_s(&self, leases: &BTreeSet<i64>) -> Result<BTreeMap<i64, i64>, InSegment> {
+    pub fn lease_ttls(
+        &self,
+        leases: &BTreeSet<i64>,
+    ) -> Result<BTreeMap<i64, i64>, IndexedSegmentError> {
         let mut found = BTreeMap::new();
-        for (index, (_, segment)) in self.opened().enumerate() {
+        for (index, (_, segment)) in self.named_segments().enumerate() {
             if found.len() == leases.len() {
                 break;
             }
             let known = segment.read_leases();
-            for (lease, ttl_s) in known.map_err(|error| InSegment { index, error })? {
+            for (lease, ttl_s) in known.map_err(|error| IndexedSegmentError { index, error })? {
                 if leases.contains(&lease) {
                     found.entry(lease).or_insert(ttl_s);
                 }
@@ -267,45 +276,45 @@ impl History<'_> {
     }
 }
 
-struct Sorting<'s> {
+struct ChangeSorter<'s> {
     sorter: Sorter<'s>,
     /// The leases of keys that exist at the target revision.
     leases: BTreeSet<i64>,
 }
 
-impl Sorting<'_> {
-    fn add(&mut self, waiting: &Waiting, is_replaced: bool) -> Result<(), ChangesError> {
-        let content = waiting.record().content();
+impl ChangeSorter<'_> {
+    fn add(&mut self, waiting: &PendingRecord, is_replaced: bool) -> Result<(), RollForwardError> {
+        let content = waiting.record().key_value();
         match waiting.kind {
-            Kind::Deletion => {}
+            LogRecordKind::Deletion => {}
             _ if is_replaced => {
                 let stored = without_value(&waiting.of, &content);
                 return Ok(self.sorter.push(&waiting.key.to_bytes(), &stored)?);
             }
-            Kind::PutWithoutValue => {
-                return Err(ChangesError::NoValue {
+            LogRecordKind::PutWithoutValue => {
+                return Err(RollForwardError::NoValue {
                     key: printable(&waiting.of),
                     revision: waiting.key.revision.main,
                 });
             }
-            Kind::Put if content.lease != 0 => {
+            LogRecordKind::Put if content.lease != 0 => {
                 self.leases.insert(content.lease);
                 if self.leases.len() > MAX_LEASES {
-                    return Err(ChangesError::TooManyLeases);
+                    return Err(RollForwardError::TooManyLeases);
                 }
             }
-            Kind::Put => {}
+            LogRecordKind::Put => {}
         }
         Ok(self.sorter.push(&waiting.key.to_bytes(), &waiting.stored)?)
     }
 }
 
-impl Changes {
+impl RollForwardChanges {
     /// Returns the next change as etcd stored it. Fails if a change is missing.
     // Not an iterator: the record is in a buffer that the next call replaces.
     #[allow(clippy::should_implement_trait)]
-    pub fn next(&mut self) -> Result<Option<(RecordKey, &[u8])>, ChangesError> {
-        let missing = ChangesError::Missing {
+    pub fn next(&mut self) -> Result<Option<(RecordKey, &[u8])>, RollForwardError> {
+        let missing = RollForwardError::Missing {
             after: self.after.main,
         };
         let is_complete = self.left_out.is_empty();
@@ -317,7 +326,7 @@ impl Changes {
         };
         let key = RecordKey::parse(key).map_err(io::Error::other)?;
         // Revisions are consecutive, as only writes consume one, and sub-revisions start at 0.
-        let follows = Position::at(self.after).next() == key.revision
+        let follows = LogPosition::at(self.after).next() == key.revision
             || key.revision.sub == 0 && self.after.main.checked_add(1) == Some(key.revision.main);
         if is_complete && !follows {
             return Err(missing);
@@ -334,7 +343,7 @@ impl Changes {
 
     /// Returns the key prefixes that the log omits. These keys keep their state from the database.
     #[must_use]
-    pub fn left_out(&self) -> &[String] {
+    pub fn omitted_prefixes(&self) -> &[String] {
         &self.left_out
     }
 }

@@ -1,18 +1,21 @@
 //! Determines whether two databases are from the same incarnation of a cluster.
 
-use crate::database::{Database, EdgeError};
+use crate::database::{IngestError, SourceDatabase};
 use etcd_file::mvcc::{KeyValue, RecordKey, Revision};
 use std::collections::BTreeMap;
 
 /// This many keys with the same create revisions are no coincidence.
-const TELLING: usize = 32;
-const COMPARED: usize = 64;
+const MIN_MATCHING_KEYS: usize = 32;
+const KEYS_TO_COMPARE: usize = 64;
 
 /// Returns whether two databases can be from the same incarnation, or `None` if it cannot be told.
 ///
 /// The later database's newest record at or before the earlier one's revision must be in both. If
 /// compaction has removed all such records, the keys' create revisions are compared instead.
-pub fn has_same_past(one: &Database<'_>, other: &Database<'_>) -> Result<Option<bool>, EdgeError> {
+pub fn is_same_incarnation(
+    one: &SourceDatabase<'_>,
+    other: &SourceDatabase<'_>,
+) -> Result<Option<bool>, IngestError> {
     let (own, others) = (one.revision()?, other.revision()?);
     let (later, earlier, revision) = match own < others {
         true => (other, one, own),
@@ -25,10 +28,10 @@ pub fn has_same_past(one: &Database<'_>, other: &Database<'_>) -> Result<Option<
 }
 
 fn has_same_record(
-    later: &Database<'_>,
-    earlier: &Database<'_>,
+    later: &SourceDatabase<'_>,
+    earlier: &SourceDatabase<'_>,
     revision: i64,
-) -> Result<Option<bool>, EdgeError> {
+) -> Result<Option<bool>, IngestError> {
     let (Some(mut records), Some(mut earlier_records)) = (later.records()?, earlier.records()?)
     else {
         return Ok(None);
@@ -58,16 +61,16 @@ fn has_same_record(
 /// Returns whether `earlier` has the keys of `later` that were created up to `revision`, or `None`
 /// if there are too few to tell.
 fn has_same_keys(
-    later: &Database<'_>,
-    earlier: &Database<'_>,
+    later: &SourceDatabase<'_>,
+    earlier: &SourceDatabase<'_>,
     revision: i64,
-) -> Result<Option<bool>, EdgeError> {
+) -> Result<Option<bool>, IngestError> {
     // Use the newest keys, because a cluster restored from older data shares the oldest ones.
     let mut wanted: BTreeMap<i64, Vec<u8>> = BTreeMap::new();
-    each_put(later, &mut |key, created| {
+    for_each_put(later, &mut |key, created| {
         if created <= revision {
             wanted.insert(created, key);
-            if wanted.len() > COMPARED {
+            if wanted.len() > KEYS_TO_COMPARE {
                 wanted.pop_first();
             }
         }
@@ -76,7 +79,7 @@ fn has_same_keys(
         return Ok(None);
     }
     let count = wanted.len();
-    each_put(earlier, &mut |key, created| {
+    for_each_put(earlier, &mut |key, created| {
         if wanted.get(&created) == Some(&key) {
             wanted.remove(&created);
         }
@@ -84,12 +87,15 @@ fn has_same_keys(
     Ok(match wanted.is_empty() {
         false => Some(false),
         // Clusters that were set up in the same way share a few keys.
-        true => (count >= TELLING).then_some(true),
+        true => (count >= MIN_MATCHING_KEYS).then_some(true),
     })
 }
 
 /// Calls `each` with the key and create revision of every put.
-fn each_put(database: &Database<'_>, each: &mut dyn FnMut(Vec<u8>, i64)) -> Result<(), EdgeError> {
+fn for_each_put(
+    database: &SourceDatabase<'_>,
+    each: &mut dyn FnMut(Vec<u8>, i64),
+) -> Result<(), IngestError> {
     let Some(mut records) = database.records()? else {
         return Ok(());
     };
@@ -100,7 +106,7 @@ fn each_put(database: &Database<'_>, each: &mut dyn FnMut(Vec<u8>, i64)) -> Resu
         let content = KeyValue::decode(&mut item.value)?;
         let mut key = Vec::new();
         item.value
-            .pieces(content.key.start, content.key.end, |piece| {
+            .for_each_chunk(content.key.start, content.key.end, |piece| {
                 key.extend_from_slice(piece)
             })?;
         each(key, content.create_revision);

@@ -2,8 +2,8 @@
 
 use crate::SegmentName;
 use crate::error::SegmentError;
-use crate::record::{MAX_RECORD_BYTES, Record, RecordPlace};
-use crate::segment_header::{Head, Mark, VERSION};
+use crate::record::{LogRecord, MAX_RECORD_BYTES, RecordLocation};
+use crate::segment_header::{RevisionMark, SegmentHeader, VERSION};
 use crate::writer::{FOOTER_BYTES, FOOTER_HEAD, MAGIC};
 use etcd_file::ReadAt;
 use etcd_file::wire::{length_prefixed, varint};
@@ -27,7 +27,7 @@ struct Block {
 /// An open segment file of the change log.
 pub struct Segment<'f> {
     file: Box<dyn ReadAt + 'f>,
-    head: Head,
+    head: SegmentHeader,
     blocks: Vec<Block>,
 }
 
@@ -74,7 +74,7 @@ impl<'f> Segment<'f> {
         Ok(Segment { file, head, blocks })
     }
 
-    fn read_index(file: &dyn ReadAt) -> Result<(Head, Vec<Block>), SegmentError> {
+    fn read_index(file: &dyn ReadAt) -> Result<(SegmentHeader, Vec<Block>), SegmentError> {
         let damaged = |problem| move || SegmentError::Damaged(problem);
         let size_bytes = file.size_bytes()?;
         let footer_at = size_bytes.checked_sub(FOOTER_BYTES as u64);
@@ -110,13 +110,13 @@ impl<'f> Segment<'f> {
     }
 
     #[must_use]
-    pub fn head(&self) -> &Head {
+    pub fn head(&self) -> &SegmentHeader {
         &self.head
     }
 
     /// Reduces the header to a constant size and returns all its marks. Drops the leases, and keeps
     /// only the first and last marks, which are part of the name.
-    pub(crate) fn trim_head(&mut self) -> Vec<Mark> {
+    pub(crate) fn trim_head(&mut self) -> Vec<RevisionMark> {
         let marks = &mut self.head.marks;
         let ends = marks.first().into_iter().chain(marks.last()).copied();
         let ends = ends.collect();
@@ -140,7 +140,7 @@ impl<'f> Segment<'f> {
 
     /// Returns the first block that can hold a key with this prefix, which is the one before the
     /// first block that starts with such a key.
-    pub(crate) fn first_block_of(&self, prefix: &[u8]) -> usize {
+    pub(crate) fn first_block_for(&self, prefix: &[u8]) -> usize {
         let is_before = |block: &Block| &*block.first_key < prefix;
         self.blocks.partition_point(is_before).saturating_sub(1)
     }
@@ -162,11 +162,11 @@ impl<'f> Segment<'f> {
     }
 
     /// Returns a cursor over the records whose key starts with `prefix`.
-    pub fn records(&self, prefix: &[u8]) -> Result<Records<'_, 'f>, SegmentError> {
-        let mut records = Records {
+    pub fn records(&self, prefix: &[u8]) -> Result<SegmentCursor<'_, 'f>, SegmentError> {
+        let mut records = SegmentCursor {
             segment: self,
             prefix: prefix.into(),
-            next_block: self.first_block_of(prefix),
+            next_block: self.first_block_for(prefix),
             block: Vec::new(),
             place: None,
         };
@@ -182,7 +182,7 @@ fn later_version(magic: &[u8; 8]) -> Option<u32> {
     char::from(*digit).to_digit(10).filter(|_| is_other)
 }
 
-fn read_head(json: &[u8]) -> Result<Head, SegmentError> {
+fn read_head(json: &[u8]) -> Result<SegmentHeader, SegmentError> {
     #[derive(serde::Deserialize)]
     struct Versioned {
         version: u32,
@@ -224,18 +224,18 @@ fn read_blocks(mut table: &[u8], end: u64) -> Option<Vec<Block>> {
 }
 
 /// A cursor over a segment's records. Holds one block in memory, and none once exhausted.
-pub struct Records<'s, 'f> {
+pub struct SegmentCursor<'s, 'f> {
     segment: &'s Segment<'f>,
     prefix: Box<[u8]>,
     next_block: usize,
     block: Vec<u8>,
-    place: Option<RecordPlace>,
+    place: Option<RecordLocation>,
 }
 
-impl Records<'_, '_> {
+impl SegmentCursor<'_, '_> {
     /// Returns the current record, or `None` at the end.
     #[must_use]
-    pub fn current(&self) -> Option<Record<'_>> {
+    pub fn current(&self) -> Option<LogRecord<'_>> {
         self.place.as_ref()?.record(&self.block)
     }
 
@@ -273,7 +273,7 @@ impl Records<'_, '_> {
             self.block = self.segment.read_block(self.next_block - 1)?;
             at = 0;
         }
-        let place = RecordPlace::at(&self.block, at);
+        let place = RecordLocation::at(&self.block, at);
         self.place = Some(place.ok_or(UNREADABLE_RECORD)?);
         Ok(())
     }

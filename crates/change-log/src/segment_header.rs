@@ -1,7 +1,7 @@
 //! Defines the JSON header of a segment.
 
 use crate::segment_name::IncarnationId;
-use crate::{Position, SegmentName};
+use crate::{LogPosition, SegmentName};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -11,16 +11,16 @@ pub(crate) const VERSION: u32 = 1;
 
 /// A time at which the database was observed, and its newest revision at that time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Mark {
+pub struct RevisionMark {
     pub revision: i64,
     pub at: Timestamp,
 }
 
-impl Mark {
+impl RevisionMark {
     /// Truncates the time to the second, as in segment names.
     pub(crate) fn new(revision: i64, at: Timestamp) -> Self {
         let at = Timestamp::from_second(at.as_second()).unwrap_or(at);
-        Mark { revision, at }
+        RevisionMark { revision, at }
     }
 }
 
@@ -35,14 +35,14 @@ pub struct LastRecord {
 
 /// A database's Raft term and index, which never decrease within an incarnation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Progress {
+pub struct RaftProgress {
     pub term: u64,
     pub index: u64,
 }
 
 /// The header of a segment. `life`, `cluster_id`, `after` and `to` match the segment's name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Head {
+pub struct SegmentHeader {
     pub version: u32,
     pub life: u64,
     /// 16 hex digits.
@@ -51,9 +51,9 @@ pub struct Head {
     pub to: String,
     /// The times at which the database was observed. Includes the last one before the segment,
     /// unless there is a gap.
-    pub marks: Vec<Mark>,
+    pub marks: Vec<RevisionMark>,
     pub last: LastRecord,
-    pub progress: Progress,
+    pub progress: RaftProgress,
     pub records: u64,
     /// The number of changed keys that existed before but whose previous record is missing.
     #[serde(default)]
@@ -66,11 +66,11 @@ pub struct Head {
     pub leases: BTreeMap<i64, i64>,
 }
 
-impl Head {
+impl SegmentHeader {
     /// Returns the segment's name, or `None` if the header has no marks or is invalid.
     #[must_use]
     pub fn name(&self) -> Option<SegmentName> {
-        let position = |text: &str| text.parse::<Position>().ok();
+        let position = |text: &str| text.parse::<LogPosition>().ok();
         Some(SegmentName {
             life: IncarnationId {
                 number: self.life,

@@ -1,14 +1,14 @@
 //! Formats and parses segment file names, which encode the revisions and times that each covers.
 
-use crate::Position;
+use crate::LogPosition;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use std::fmt;
 use std::str::FromStr;
 
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
-const WHOLE: &str = "changes";
-const THINNED: &str = "thinned";
+const COMPLETE_EXTENSION: &str = "changes";
+const THINNED_EXTENSION: &str = "thinned";
 
 /// Identifies an incarnation of a cluster: the span between two resets or restores of etcd.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -23,9 +23,9 @@ pub struct IncarnationId {
 pub struct SegmentName {
     pub life: IncarnationId,
     /// The exclusive start of the covered changes.
-    pub after: Position,
+    pub after: LogPosition,
     /// The inclusive end of the covered changes.
-    pub to: Position,
+    pub to: LogPosition,
     /// When everything up to `after` had been read. The same as `until` if that is unknown.
     pub since: Timestamp,
     /// When everything up to `to` had been read.
@@ -37,7 +37,7 @@ pub struct SegmentName {
 impl SegmentName {
     /// Returns a key that sorts segments in the order in which they were logged.
     #[must_use]
-    pub fn order(&self) -> (IncarnationId, Position, Position) {
+    pub fn sort_key(&self) -> (IncarnationId, LogPosition, LogPosition) {
         (self.life, self.after, self.to)
     }
 
@@ -61,23 +61,27 @@ impl fmt::Display for SegmentName {
             self.to,
             time(self.since),
             time(self.until),
-            if self.is_thinned { THINNED } else { WHOLE }
+            if self.is_thinned {
+                THINNED_EXTENSION
+            } else {
+                COMPLETE_EXTENSION
+            }
         )
     }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("invalid segment name")]
-pub struct NotASegment;
+pub struct ParseSegmentNameError;
 
 impl FromStr for SegmentName {
-    type Err = NotASegment;
+    type Err = ParseSegmentNameError;
 
-    fn from_str(text: &str) -> Result<Self, NotASegment> {
+    fn from_str(text: &str) -> Result<Self, ParseSegmentNameError> {
         parse(text)
             // Accept only the canonical spelling.
             .filter(|name| name.to_string() == text && name.after < name.to)
-            .ok_or(NotASegment)
+            .ok_or(ParseSegmentNameError)
     }
 }
 
@@ -101,8 +105,8 @@ fn parse(text: &str) -> Option<SegmentName> {
         since: time(next()?)?,
         until: time(next()?)?,
         is_thinned: match ending {
-            WHOLE => false,
-            THINNED => true,
+            COMPLETE_EXTENSION => false,
+            THINNED_EXTENSION => true,
             _ => return None,
         },
     })
@@ -113,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_is_read_as_it_is_written_and_everything_else_is_not_a_segment() {
+    fn parses_only_canonical_names() {
         let whole = "1-7953e40dc976563a-12345-13456-20261122T031500Z-20261122T032000Z.changes";
         let part = "12-00000000000000ff-12345.7-12345.99-20261122T031500Z-20261122T031500Z.thinned";
         for text in [whole, part] {
@@ -130,7 +134,11 @@ mod tests {
             &whole.replace("changes", "changes.new"),
             &whole.replace("20261122T031500Z", "20261322T031500Z"),
         ] {
-            assert_eq!(other.parse::<SegmentName>(), Err(NotASegment), "{other}");
+            assert_eq!(
+                other.parse::<SegmentName>(),
+                Err(ParseSegmentNameError),
+                "{other}"
+            );
         }
     }
 }

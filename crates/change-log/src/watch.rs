@@ -9,14 +9,14 @@
 //! - The previous record and the lease's TTL are not sent. The caller looks them up when
 //!   [`WatchBatch`] asks for them.
 
-use crate::Position;
-use crate::batch::{Batch, Lookup, MAX_BATCH_BYTES, Origin, Writing};
-use crate::database::EdgeError;
-use crate::ingest::Start;
-use crate::key_index::Places;
-use crate::record::{Kind, Record, without_value};
-use crate::segment_header::{Head, LastRecord, Mark, Progress};
-use etcd_file::bolt::Value;
+use crate::LogPosition;
+use crate::batch::{Batch, BatchLookup, MAX_BATCH_BYTES, SegmentOptions, SegmentOrigin};
+use crate::database::IngestError;
+use crate::ingest::IngestStart;
+use crate::key_index::KeyIndex;
+use crate::record::{LogRecord, LogRecordKind, without_value};
+use crate::segment_header::{LastRecord, RaftProgress, RevisionMark, SegmentHeader};
+use etcd_file::bolt::ElementValue;
 use etcd_file::mvcc::{KeyValue, Revision};
 use jiff::{SignedDuration, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,7 +35,7 @@ pub struct WatchedChange {
     /// The record as etcd stored it.
     pub stored: Vec<u8>,
     /// The end of the second in which the change was received, and the member's newest revision.
-    pub seen: Mark,
+    pub seen: RevisionMark,
     /// Whether the member sent the change as it applied it, rather than from its history.
     pub is_live: bool,
 }
@@ -69,7 +69,8 @@ impl WatchResponse {
         let end_of_second = self.received_at.checked_add(SECOND);
         let end_of_second = end_of_second.unwrap_or(self.received_at);
         for (is_deletion, encoded) in events {
-            let content = KeyValue::decode(&mut Value::whole(encoded)).map_err(|_| InvalidEvent)?;
+            let content = KeyValue::decode(&mut ElementValue::from_slice(encoded))
+                .map_err(|_| InvalidEvent)?;
             let main = content.mod_revision;
             let key = encoded.get(content.key.start as usize..content.key.end as usize);
             let key = key.ok_or(InvalidEvent)?;
@@ -96,7 +97,7 @@ impl WatchResponse {
                 } else {
                     encoded.to_vec()
                 },
-                seen: Mark::new(self.revision.max(main), end_of_second),
+                seen: RevisionMark::new(self.revision.max(main), end_of_second),
                 // A synced watcher gets one response per revision, with that revision in the header
                 // (etcd: `notify` in `server/storage/mvcc/watchable_store.go`).
                 is_live: *is_live
@@ -111,11 +112,11 @@ impl WatchResponse {
 impl WatchedChange {
     /// Returns the position of the log once it has this change.
     #[must_use]
-    pub fn position(&self) -> Position {
+    pub fn position(&self) -> LogPosition {
         if self.ends_revision {
-            Position::end_of(self.revision.main)
+            LogPosition::end_of(self.revision.main)
         } else {
-            Position::at(self.revision)
+            LogPosition::at(self.revision)
         }
     }
 }
@@ -123,8 +124,8 @@ impl WatchedChange {
 /// Decides whether the changes of a watch continue the log. The log accepts a change only if it
 /// directly follows the previous one, and only after the two are known to share their history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Continuity {
-    position: Position,
+pub struct ContinuityCheck {
+    position: LogPosition,
     /// The last record of the log, until the watch has delivered the same record.
     unconfirmed: Option<LastRecord>,
 }
@@ -132,13 +133,13 @@ pub struct Continuity {
 /// The watch does not continue the log: etcd was restored, or changes are missing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("etcd's history no longer matches the change log after revision {0}")]
-pub struct Discontinuity(Position);
+pub struct Discontinuity(LogPosition);
 
-impl Continuity {
+impl ContinuityCheck {
     /// Creates a check for a watch that replays etcd's history from the log's last record.
     #[must_use]
-    pub fn replaying(last: LastRecord, position: Position) -> Self {
-        Continuity {
+    pub fn replaying(last: LastRecord, position: LogPosition) -> Self {
+        ContinuityCheck {
             position,
             unconfirmed: Some(last),
         }
@@ -147,8 +148,8 @@ impl Continuity {
     /// Creates a check for a watch that was already open when the snapshot at `revision` was taken.
     #[must_use]
     pub fn after_snapshot(revision: i64) -> Self {
-        Continuity {
-            position: Position::end_of(revision),
+        ContinuityCheck {
+            position: LogPosition::end_of(revision),
             unconfirmed: None,
         }
     }
@@ -156,7 +157,7 @@ impl Continuity {
     /// Returns whether every change up to and including `revision` has been accepted.
     #[must_use]
     pub fn has_reached(&self, revision: i64) -> bool {
-        self.unconfirmed.is_none() && self.position.complete() >= revision
+        self.unconfirmed.is_none() && self.position.last_complete_revision() >= revision
     }
 
     /// Returns true if `change` is new, and false if the log already has it.
@@ -189,9 +190,9 @@ impl Continuity {
 
 /// Changes from a watch that have not been written yet.
 pub struct WatchBatch {
-    start: Start,
+    start: IngestStart,
     batch: Batch,
-    marks: Vec<Mark>,
+    marks: Vec<RevisionMark>,
     was_live: bool,
     lookups: Lookups,
 }
@@ -213,7 +214,7 @@ enum LeaseTtl {
 
 impl WatchBatch {
     #[must_use]
-    pub fn new(start: Start) -> Self {
+    pub fn new(start: IngestStart) -> Self {
         WatchBatch {
             start,
             batch: Batch::new(start.after),
@@ -224,7 +225,7 @@ impl WatchBatch {
     }
 
     #[must_use]
-    pub fn start(&self) -> Start {
+    pub fn start(&self) -> IngestStart {
         self.start
     }
 
@@ -242,26 +243,27 @@ impl WatchBatch {
     /// Returns the key whose previous record has to be passed to [`Self::push`], if any.
     #[must_use]
     pub fn needs_previous<'c>(&self, change: &'c WatchedChange) -> Option<&'c [u8]> {
-        let record = Record::of(change.revision, change.is_deletion, &change.stored)?;
+        let record = LogRecord::parse(change.revision, change.is_deletion, &change.stored)?;
         let is_first = !self.lookups.previous.contains_key(record.key);
         (is_first && record.has_predecessor()).then_some(record.key)
     }
 
-    /// Adds a change that [`Continuity::accept`] has accepted. Returns its lease if the TTL has to
+    /// Adds a change that [`ContinuityCheck::accept`] has accepted. Returns its lease if the TTL has to
     /// be passed to [`Self::set_lease_ttl`].
     pub fn push(
         &mut self,
         change: &WatchedChange,
         previous: Option<Vec<u8>>,
-    ) -> Result<Option<i64>, EdgeError> {
-        let mut stored = Value::whole(&change.stored);
+    ) -> Result<Option<i64>, IngestError> {
+        let mut stored = ElementValue::from_slice(&change.stored);
         self.batch
             .push(change.revision, change.is_deletion, &mut stored)?;
         if change.ends_revision {
             self.batch.end_revision();
         }
         self.mark(change);
-        let Some(record) = Record::of(change.revision, change.is_deletion, &change.stored) else {
+        let Some(record) = LogRecord::parse(change.revision, change.is_deletion, &change.stored)
+        else {
             return Ok(None);
         };
         let lookups = &mut self.lookups;
@@ -270,7 +272,7 @@ impl WatchBatch {
             lookups.memory_bytes += record.key.len() + previous_bytes + ENTRY_BYTES;
             lookups.previous.insert(record.key.to_vec(), previous);
         }
-        let lease = record.content().lease;
+        let lease = record.key_value().lease;
         if lease == 0 || lookups.leases.contains_key(&lease) {
             return Ok(None);
         }
@@ -295,7 +297,8 @@ impl WatchBatch {
                 let (revision, known_at) = (last.revision, last.at);
                 let earlier = seen.at.checked_sub(SECOND).ok();
                 let earlier = earlier.filter(|at| *at > known_at);
-                self.marks.extend(earlier.map(|at| Mark { revision, at }));
+                self.marks
+                    .extend(earlier.map(|at| RevisionMark { revision, at }));
             }
             _ => {}
         }
@@ -320,17 +323,17 @@ impl WatchBatch {
     /// `revision`. `places` must end exactly where the batch starts.
     pub fn write(
         mut self,
-        (revision, progress): (i64, Progress),
-        places: &mut Places<'_>,
-        writing: Writing<'_>,
+        (revision, progress): (i64, RaftProgress),
+        places: &mut KeyIndex<'_>,
+        writing: SegmentOptions<'_>,
         out: &mut dyn Write,
-    ) -> Result<Head, EdgeError> {
+    ) -> Result<SegmentHeader, IngestError> {
         // Each revision takes one Raft entry. The index is exact if the batch ends at `revision`.
         let revisions = self.batch.to().main().saturating_sub(revision);
-        let origin = Origin {
+        let origin = SegmentOrigin {
             life: self.start.life,
             marks: self.marks,
-            progress: Progress {
+            progress: RaftProgress {
                 index: progress.index.saturating_add_signed(revisions),
                 ..progress
             },
@@ -340,20 +343,20 @@ impl WatchBatch {
     }
 }
 
-impl Lookup for Lookups {
+impl BatchLookup for Lookups {
     fn record(
         &mut self,
         key: &[u8],
         revision: Revision,
-    ) -> Result<Option<(Kind, Vec<u8>)>, EdgeError> {
+    ) -> Result<Option<(LogRecordKind, Vec<u8>)>, IngestError> {
         let stored = self.previous.remove(key).flatten().filter(|stored| {
-            let record = Record::of(revision, false, stored);
-            record.is_some_and(|record| record.content().mod_revision == revision.main)
+            let record = LogRecord::parse(revision, false, stored);
+            record.is_some_and(|record| record.key_value().mod_revision == revision.main)
         });
-        Ok(stored.map(|stored| (Kind::Put, stored)))
+        Ok(stored.map(|stored| (LogRecordKind::Put, stored)))
     }
 
-    fn lease_ttls(&self, ids: &BTreeSet<i64>) -> Result<BTreeMap<i64, i64>, EdgeError> {
+    fn lease_ttls(&self, ids: &BTreeSet<i64>) -> Result<BTreeMap<i64, i64>, IngestError> {
         let ttl = |id: &i64| match self.leases.get(id)? {
             LeaseTtl::Seconds(ttl_s) => Some((*id, *ttl_s)),
             LeaseTtl::Unknown | LeaseTtl::Expired => None,

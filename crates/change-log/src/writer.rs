@@ -1,7 +1,7 @@
 //! Writes a segment in the format described in `docs/reference/backup-format.md`.
 
-use crate::record::{Kind, Record};
-use crate::segment_header::Head;
+use crate::record::{LogRecord, LogRecordKind};
+use crate::segment_header::SegmentHeader;
 use etcd_file::wire::write_varint;
 use std::collections::BTreeSet;
 use std::io::{self, Write};
@@ -41,15 +41,15 @@ impl<'w> SegmentWriter<'w> {
         })
     }
 
-    pub fn push(&mut self, record: &Record<'_>) -> io::Result<()> {
+    pub fn push(&mut self, record: &LogRecord<'_>) -> io::Result<()> {
         if self.block.is_empty() {
             self.first_key.clear();
             self.first_key.extend_from_slice(record.key);
         }
         record.write(&mut self.block);
         self.records += 1;
-        let lease = record.content().lease;
-        if lease != 0 && record.kind != Kind::Deletion {
+        let lease = record.key_value().lease;
+        if lease != 0 && record.kind != LogRecordKind::Deletion {
             self.leases.insert(lease);
         }
         if self.block.len() >= BLOCK_BYTES {
@@ -83,7 +83,7 @@ impl<'w> SegmentWriter<'w> {
     }
 
     /// Writes the last block, the index and the footer. Returns the segment's size in bytes.
-    pub fn finish(mut self, head: &mut Head) -> io::Result<u64> {
+    pub fn finish(mut self, head: &mut SegmentHeader) -> io::Result<u64> {
         self.end_block()?;
         head.records = self.records;
         let mut index = serde_json::to_vec(head)?;

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 /// The schedule parser's white space, for use in a regex character class.
 const SPACE: &str = r"\s\v\x{85}\pZ";
 /// Matches a descriptor, or a schedule with a time zone. Both have their own rules.
-const NO_FIELDS: &str = "self.matches('^(@|(CRON_)?TZ=)')";
+const IS_DESCRIPTOR_OR_ZONED: &str = "self.matches('^(@|(CRON_)?TZ=)')";
 
 /// For each cron field: its name, the pattern of one value, and a hint for the error message.
 const FIELDS: [(&str, &str, &str); 5] = [
@@ -50,7 +50,7 @@ fn rule(rule: impl Into<String>, message: &str) -> Value {
 
 /// Returns the rules for `spec.etcd.schedule`.
 #[must_use]
-pub fn schedule() -> Vec<Value> {
+pub fn schedule_rules() -> Vec<Value> {
     let five = format!("self.findAll(r'[^{SPACE}]+').size() == 5");
     let mut rules = vec![
         rule(
@@ -64,7 +64,7 @@ pub fn schedule() -> Vec<Value> {
              \"0 3 * * *\"",
         ),
         rule(
-            format!("self == '' || {NO_FIELDS} || {five}"),
+            format!("self == '' || {IS_DESCRIPTOR_OR_ZONED} || {five}"),
             "the schedule must have five fields (minute, hour, day of month, month, day of \
              week), for example \"0 3 * * *\" to run daily at 03:00",
         ),
@@ -81,7 +81,7 @@ pub fn schedule() -> Vec<Value> {
             "(?i)^[{SPACE}]*(?:{word}[{SPACE}]+){{{before}}}(?:{part}(?:[,{SPACE}]|$))+(?:{word}(?:[{SPACE}]+|$)){{{after}}}$"
         );
         rule(
-            format!("{NO_FIELDS} || !({five}) || self.matches(r'{field}')"),
+            format!("{IS_DESCRIPTOR_OR_ZONED} || !({five}) || self.matches(r'{field}')"),
             &format!("invalid {what}: use {write}"),
         )
     }));
@@ -90,7 +90,7 @@ pub fn schedule() -> Vec<Value> {
 
 /// Returns the rules for `spec.etcd.timeZone`.
 #[must_use]
-pub fn time_zone() -> Vec<Value> {
+pub fn time_zone_rules() -> Vec<Value> {
     let offset = r"self.matches(r'(?i)^(etc/)?(utc?|gmt|z)?[+-]?\d[\d:.]*$')";
     let name =
         r"self.matches(r'(?i)^((etc/)?gmt[+-]?0|etc/gmt(\+([1-9]|1[0-2])|-([1-9]|1[0-4])))$')";

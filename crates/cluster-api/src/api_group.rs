@@ -10,7 +10,7 @@ use std::borrow::Cow;
 
 /// The API group of `Backup` and `EtcdBackup`. Their fields are the same in both groups.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
-pub enum Group {
+pub enum ApiGroup {
     /// `lifeboat.etcd.io`. Other software assumes OpenShift if any `openshift.io` group exists.
     #[default]
     Lifeboat,
@@ -18,21 +18,21 @@ pub enum Group {
     OpenShift,
 }
 
-impl Group {
+impl ApiGroup {
     /// Our own group, which always contains `NodeBackup`.
     pub const OWN: &str = "lifeboat.etcd.io";
 
     #[must_use]
     pub fn other(self) -> Self {
         match self {
-            Group::Lifeboat => Group::OpenShift,
-            Group::OpenShift => Group::Lifeboat,
+            ApiGroup::Lifeboat => ApiGroup::OpenShift,
+            ApiGroup::OpenShift => ApiGroup::Lifeboat,
         }
     }
 
     /// Returns the CRD's name. Use it with `kubectl` too, as other software also defines `backups`.
     #[must_use]
-    pub fn crd_name<K: Resource<DynamicType = Group>>(self) -> String {
+    pub fn crd_name<K: Resource<DynamicType = ApiGroup>>(self) -> String {
         format!("{}.{}", K::plural(&self), K::group(&self))
     }
 }
@@ -42,7 +42,7 @@ impl Group {
 /// Use `Api::all_with` with the cluster's group; `Api::all` always uses our own.
 #[derive(Serialize, Deserialize, Debug, Clone, PartialEq)]
 #[serde(bound = "K::Spec: Serialize + DeserializeOwned, K::Status: Serialize + DeserializeOwned")]
-pub struct InGroup<K: HasSpec + HasStatus> {
+pub struct GroupedResource<K: HasSpec + HasStatus> {
     #[serde(flatten)]
     types: Option<TypeMeta>,
     pub metadata: ObjectMeta,
@@ -51,12 +51,12 @@ pub struct InGroup<K: HasSpec + HasStatus> {
     pub status: Option<K::Status>,
 }
 
-impl<K> InGroup<K>
+impl<K> GroupedResource<K>
 where
     K: Resource<DynamicType = ()> + HasSpec + HasStatus,
 {
-    pub fn new(group: Group, name: &str, spec: K::Spec) -> Self {
-        InGroup {
+    pub fn new(group: ApiGroup, name: &str, spec: K::Spec) -> Self {
+        GroupedResource {
             types: Some(TypeMeta {
                 api_version: Self::api_version(&group).into(),
                 kind: Self::kind(&group).into(),
@@ -71,29 +71,29 @@ where
     }
 }
 
-impl<K> Resource for InGroup<K>
+impl<K> Resource for GroupedResource<K>
 where
     K: Resource<DynamicType = ()> + HasSpec + HasStatus,
 {
-    type DynamicType = Group;
+    type DynamicType = ApiGroup;
     type Scope = K::Scope;
 
-    fn kind(_: &Group) -> Cow<'_, str> {
+    fn kind(_: &ApiGroup) -> Cow<'_, str> {
         K::kind(&())
     }
 
-    fn group(group: &Group) -> Cow<'_, str> {
+    fn group(group: &ApiGroup) -> Cow<'_, str> {
         match group {
-            Group::Lifeboat => Group::OWN.into(),
-            Group::OpenShift => K::group(&()),
+            ApiGroup::Lifeboat => ApiGroup::OWN.into(),
+            ApiGroup::OpenShift => K::group(&()),
         }
     }
 
-    fn version(_: &Group) -> Cow<'_, str> {
+    fn version(_: &ApiGroup) -> Cow<'_, str> {
         K::version(&())
     }
 
-    fn plural(_: &Group) -> Cow<'_, str> {
+    fn plural(_: &ApiGroup) -> Cow<'_, str> {
         K::plural(&())
     }
 

@@ -11,12 +11,12 @@ use policy::schedule::cron::Schedule;
 use policy::schedule::freshness;
 use policy::schedule::freshness::Freshness;
 
-const MESSAGE_CHARS: usize = 400;
-const NODES_NAMED: usize = 5;
+const MAX_MESSAGE_CHARS: usize = 400;
+const MAX_LISTED_NODES: usize = 5;
 
 /// The observed state of a node.
 #[derive(Debug, Clone)]
-pub struct NodeView<'n> {
+pub struct NodeObservation<'n> {
     pub name: &'n str,
     /// The time from which the schedule applies to this node.
     pub covered_since: Timestamp,
@@ -28,7 +28,7 @@ pub struct NodeView<'n> {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Verdict {
+pub enum NodeFreshness {
     /// The node has nothing to back up, for the given reason.
     NotApplicable(String),
     /// The latest verified backup is up to date.
@@ -47,12 +47,17 @@ pub enum Verdict {
 
 /// Decides whether a node's backups are up to date at `now`.
 #[must_use]
-pub fn judge(schedule: &Schedule, zone: &TimeZone, node: &NodeView<'_>, now: Timestamp) -> Verdict {
+pub fn evaluate_node(
+    schedule: &Schedule,
+    zone: &TimeZone,
+    node: &NodeObservation<'_>,
+    now: Timestamp,
+) -> NodeFreshness {
     let reported = node.reported;
     let verified = reported.and_then(|reported| reported.last_verified.as_ref());
     match reported.map(|reported| reported.member) {
         Some(NodeMember::Learner) => {
-            return Verdict::NotApplicable(
+            return NodeFreshness::NotApplicable(
                 "this node's etcd member is a non-voting learner".into(),
             );
         }
@@ -62,27 +67,31 @@ pub fn judge(schedule: &Schedule, zone: &TimeZone, node: &NodeView<'_>, now: Tim
             let why = attempt.map(|attempt| attempt.message.as_str());
             let why = why.filter(|why| !why.is_empty());
             let why = why.map_or_else(String::new, |why| format!(": {why}"));
-            return Verdict::NotApplicable(shortened(&format!("no etcd member on this node{why}")));
+            return NodeFreshness::NotApplicable(truncate_message(&format!(
+                "no etcd member on this node{why}"
+            )));
         }
         _ => {}
     }
     let mut others = reported.iter().flat_map(|reported| &reported.other_etcds);
     if let Some(stale) = others.find(|etcd| etcd.stale) {
-        return Verdict::Stale(why_other(stale));
+        return NodeFreshness::Stale(other_etcd_stale_reason(stale));
     }
     let newest = node.advanced_at.filter(|_| verified.is_some());
-    match freshness::judge(schedule, zone, newest, node.covered_since, now) {
-        Freshness::Stale { .. } => Verdict::Stale(why(node)),
+    match freshness::evaluate_freshness(schedule, zone, newest, node.covered_since, now) {
+        Freshness::Stale { .. } => NodeFreshness::Stale(stale_reason(node)),
         // A verified backup counts even if the observer has not yet recorded its arrival.
         Freshness::Fresh { until } | Freshness::Pending { until } if verified.is_some() => {
-            Verdict::Fresh { until }
+            NodeFreshness::Fresh { until }
         }
-        Freshness::Fresh { until } | Freshness::Pending { until } => Verdict::Pending { until },
+        Freshness::Fresh { until } | Freshness::Pending { until } => {
+            NodeFreshness::Pending { until }
+        }
     }
 }
 
 /// Explains why a node's backups are stale, using the most likely cause.
-fn why(node: &NodeView<'_>) -> String {
+fn stale_reason(node: &NodeObservation<'_>) -> String {
     let has = match node
         .reported
         .and_then(|reported| reported.last_verified.as_ref())
@@ -112,11 +121,11 @@ fn why(node: &NodeView<'_>) -> String {
          may be stuck or unable to reach the API server)"
             .into()
     };
-    shortened(&format!("{has}; {reason}"))
+    truncate_message(&format!("{has}; {reason}"))
 }
 
 /// Explains why the backups of an additional etcd instance are stale.
-fn why_other(etcd: &OtherEtcdStatus) -> String {
+fn other_etcd_stale_reason(etcd: &OtherEtcdStatus) -> String {
     let has = match &etcd.last_verified {
         Some(newest) => format!(
             "the most recent verified backup of etcd instance {} finished at {}",
@@ -126,13 +135,13 @@ fn why_other(etcd: &OtherEtcdStatus) -> String {
     };
     let problem = etcd.problem.as_ref();
     let problem = problem.map_or_else(String::new, |problem| format!("; {problem}"));
-    shortened(&format!("{has}{problem}"))
+    truncate_message(&format!("{has}{problem}"))
 }
 
 /// Truncates text from a node or container, and joins its lines, for use in a message.
 #[must_use]
-pub fn shortened(text: &str) -> String {
-    let mut short: String = text.chars().take(MESSAGE_CHARS).collect();
+pub fn truncate_message(text: &str) -> String {
+    let mut short: String = text.chars().take(MAX_MESSAGE_CHARS).collect();
     if short.len() < text.len() {
         short.push('…');
     }
@@ -141,7 +150,7 @@ pub fn shortened(text: &str) -> String {
 
 /// The combined freshness of all nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Judgement {
+pub struct FreshnessSummary {
     /// Whether an administrator needs to act.
     pub degraded: bool,
     pub reason: StatusReason,
@@ -153,47 +162,50 @@ pub struct Judgement {
 
 /// Combines the verdicts of all control-plane nodes, sorted by name.
 #[must_use]
-pub fn sum_up(verdicts: &[(&str, Verdict)]) -> Judgement {
+pub fn summarize_nodes(verdicts: &[(&str, NodeFreshness)]) -> FreshnessSummary {
     let mut stale = Vec::new();
     let mut not_applicable = Vec::new();
     let (mut fresh, mut pending) = (0usize, Vec::new());
     let mut look_again_at: Option<Timestamp> = None;
     for (node, verdict) in verdicts {
         match verdict {
-            Verdict::Stale(why) => stale.push(format!("{node}: {why}")),
-            Verdict::NotApplicable(why) => not_applicable.push(format!("{node}: {why}")),
-            Verdict::Fresh { until } => {
+            NodeFreshness::Stale(why) => stale.push(format!("{node}: {why}")),
+            NodeFreshness::NotApplicable(why) => not_applicable.push(format!("{node}: {why}")),
+            NodeFreshness::Fresh { until } => {
                 fresh += 1;
                 look_again_at = earlier(look_again_at, *until);
             }
-            Verdict::Pending { until } => {
+            NodeFreshness::Pending { until } => {
                 pending.push(*node);
                 look_again_at = earlier(look_again_at, *until);
             }
         }
     }
     let (degraded, reason, message) = if !stale.is_empty() {
-        (true, StatusReason::BackupsStale, listed(&stale))
+        (true, StatusReason::BackupsStale, join_problems(&stale))
     } else if fresh + pending.len() == 0 {
         let message = if not_applicable.is_empty() {
             "nothing is being backed up: no node has the control-plane, master or etcd role label"
                 .into()
         } else {
-            format!("nothing is being backed up: {}", listed(&not_applicable))
+            format!(
+                "nothing is being backed up: {}",
+                join_problems(&not_applicable)
+            )
         };
         (true, StatusReason::NoNodesCovered, message)
     } else if pending.is_empty() {
-        let message = format!("{} an up-to-date verified backup", has(fresh));
+        let message = format!("{} an up-to-date verified backup", nodes_have(fresh));
         (false, StatusReason::AsExpected, message)
     } else {
         let message = format!(
             "{} an up-to-date verified backup; waiting for the first backup on {}",
-            has(fresh),
+            nodes_have(fresh),
             pending.join(", ")
         );
         (false, StatusReason::BackupPending, message)
     };
-    Judgement {
+    FreshnessSummary {
         degraded,
         reason,
         message,
@@ -203,23 +215,26 @@ pub fn sum_up(verdicts: &[(&str, Verdict)]) -> Judgement {
 
 /// Appends the nodes where tiered retention is off, and why, unless the summary is degraded.
 #[must_use]
-pub fn with_history_off(mut judged: Judgement, off: &[(&str, &str)]) -> Judgement {
+pub fn with_tiered_retention_note(
+    mut judged: FreshnessSummary,
+    off: &[(&str, &str)],
+) -> FreshnessSummary {
     let Some((_, why)) = off.first().filter(|_| !judged.degraded) else {
         return judged;
     };
-    let named = off.iter().take(NODES_NAMED).map(|(node, _)| *node);
+    let named = off.iter().take(MAX_LISTED_NODES).map(|(node, _)| *node);
     let mut nodes = named.collect::<Vec<_>>().join(", ");
-    if off.len() > NODES_NAMED {
-        nodes += &format!(" and {} more", off.len() - NODES_NAMED);
+    if off.len() > MAX_LISTED_NODES {
+        nodes += &format!(" and {} more", off.len() - MAX_LISTED_NODES);
     }
     judged.message += &format!(
         "; hourly and daily backups are not being retained on {nodes}: {}",
-        shortened(why)
+        truncate_message(why)
     );
     judged
 }
 
-fn has(nodes: usize) -> String {
+fn nodes_have(nodes: usize) -> String {
     match nodes {
         1 => "1 node has".into(),
         nodes => format!("{nodes} nodes have"),
@@ -233,14 +248,14 @@ fn earlier(one: Option<Timestamp>, other: Option<Timestamp>) -> Option<Timestamp
     }
 }
 
-fn listed(problems: &[String]) -> String {
+fn join_problems(problems: &[String]) -> String {
     let named = problems
         .iter()
-        .take(NODES_NAMED)
+        .take(MAX_LISTED_NODES)
         .cloned()
         .collect::<Vec<_>>()
         .join(". ");
-    match problems.len().saturating_sub(NODES_NAMED) {
+    match problems.len().saturating_sub(MAX_LISTED_NODES) {
         0 => named,
         more => format!("{named} (and {more} more)"),
     }
@@ -251,22 +266,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn that_there_is_no_history_is_said_where_all_else_is_well() {
-        let fresh = sum_up(&[("a", Verdict::Fresh { until: None })]);
+    fn notes_tiered_retention_unless_degraded() {
+        let fresh = summarize_nodes(&[("a", NodeFreshness::Fresh { until: None })]);
         let off: Vec<_> = ["a", "b", "c", "d", "e", "f"]
             .map(|node| (node, "why"))
             .into();
-        let said = with_history_off(fresh.clone(), &off[..2]).message;
+        let said = with_tiered_retention_note(fresh.clone(), &off[..2]).message;
         assert_eq!(
             said,
             "1 node has an up-to-date verified backup; hourly and daily backups are not being \
              retained on a, b: why"
         );
-        let said = with_history_off(fresh.clone(), &off).message;
+        let said = with_tiered_retention_note(fresh.clone(), &off).message;
         assert!(said.contains("a, b, c, d, e and 1 more: why"), "{said}");
-        assert_eq!(with_history_off(fresh.clone(), &[]), fresh);
-        let stale = sum_up(&[("a", Verdict::Stale("it hangs".into()))]);
-        assert_eq!(with_history_off(stale.clone(), &off), stale);
+        assert_eq!(with_tiered_retention_note(fresh.clone(), &[]), fresh);
+        let stale = summarize_nodes(&[("a", NodeFreshness::Stale("it hangs".into()))]);
+        assert_eq!(with_tiered_retention_note(stale.clone(), &off), stale);
     }
     use crate::conditions::StatusReason;
     use crate::resources::{Attempt, NodeBackupEntry};
@@ -287,8 +302,11 @@ mod tests {
         }
     }
 
-    fn node<'n>(reported: Option<&'n NodeBackupStatus>, advanced_at: Option<&str>) -> NodeView<'n> {
-        NodeView {
+    fn node<'n>(
+        reported: Option<&'n NodeBackupStatus>,
+        advanced_at: Option<&str>,
+    ) -> NodeObservation<'n> {
+        NodeObservation {
             name: "a",
             covered_since: at("2026-11-22T00:00:00Z"),
             reported,
@@ -297,39 +315,39 @@ mod tests {
         }
     }
 
-    fn verdict(node: &NodeView<'_>, now: &str) -> Verdict {
+    fn verdict(node: &NodeObservation<'_>, now: &str) -> NodeFreshness {
         let schedule = Schedule::parse("*/5 * * * *").unwrap();
-        judge(&schedule, &TimeZone::UTC, node, at(now))
+        evaluate_node(&schedule, &TimeZone::UTC, node, at(now))
     }
 
     #[test]
-    fn a_backup_is_too_old_when_two_more_were_due_and_had_their_time() {
+    fn stale_after_two_missed_runs() {
         let reported = reported(NodeMember::Voter, true);
         let seen = node(Some(&reported), Some("2026-11-22T03:01:00Z"));
         let until = Some(at("2026-11-22T03:12:00Z"));
         assert_eq!(
             verdict(&seen, "2026-11-22T03:11:59Z"),
-            Verdict::Fresh { until }
+            NodeFreshness::Fresh { until }
         );
         assert!(matches!(
             verdict(&seen, "2026-11-22T03:12:00Z"),
-            Verdict::Stale(_)
+            NodeFreshness::Stale(_)
         ));
     }
 
     #[test]
-    fn a_schedule_that_was_changed_a_moment_ago_is_not_missed_yet() {
+    fn fresh_right_after_schedule_change() {
         let reported = reported(NodeMember::Voter, true);
         let mut seen = node(Some(&reported), Some("2026-11-21T03:01:00Z"));
         seen.covered_since = at("2026-11-22T03:00:00Z");
         assert!(matches!(
             verdict(&seen, "2026-11-22T03:01:00Z"),
-            Verdict::Fresh { .. }
+            NodeFreshness::Fresh { .. }
         ));
     }
 
     #[test]
-    fn a_node_without_a_voting_member_is_not_missed_unless_it_had_one() {
+    fn skips_nodes_without_a_voting_member() {
         for (member, verified, applicable) in [
             (NodeMember::Learner, false, false),
             (NodeMember::Learner, true, false),
@@ -339,17 +357,17 @@ mod tests {
         ] {
             let reported = reported(member, verified);
             let verdict = verdict(&node(Some(&reported), None), "2026-11-22T03:00:00Z");
-            let is_applicable = !matches!(verdict, Verdict::NotApplicable(_));
+            let is_applicable = !matches!(verdict, NodeFreshness::NotApplicable(_));
             assert_eq!(is_applicable, applicable, "{member:?} {verified}");
         }
     }
 
     #[test]
-    fn it_is_told_why_by_what_a_person_would_look_at_first() {
+    fn reports_most_likely_cause() {
         let now = "2026-11-22T03:00:00Z";
         let mut status = reported(NodeMember::Voter, true);
         let advanced = Some("2026-11-22T00:01:00Z");
-        let Verdict::Stale(why) = verdict(&node(Some(&status), advanced), now) else {
+        let NodeFreshness::Stale(why) = verdict(&node(Some(&status), advanced), now) else {
             panic!("it is stale");
         };
         assert!(
@@ -362,7 +380,7 @@ mod tests {
             consecutive_failures: 4,
             ..Attempt::default()
         });
-        let Verdict::Stale(why) = verdict(&node(Some(&status), advanced), now) else {
+        let NodeFreshness::Stale(why) = verdict(&node(Some(&status), advanced), now) else {
             panic!("it is stale");
         };
         assert!(
@@ -371,7 +389,7 @@ mod tests {
         );
         let mut seen = node(Some(&status), advanced);
         seen.pod_problem = Some("pod x: CrashLoopBackOff".into());
-        let Verdict::Stale(why) = verdict(&seen, now) else {
+        let NodeFreshness::Stale(why) = verdict(&seen, now) else {
             panic!("it is stale");
         };
         assert!(
@@ -381,10 +399,10 @@ mod tests {
     }
 
     #[test]
-    fn all_nodes_together_are_as_well_as_the_worst_of_them() {
+    fn summary_reflects_worst_node() {
         let until = Some(at("2026-11-22T03:12:00Z"));
-        let fresh = || Verdict::Fresh { until };
-        let none = || Verdict::NotApplicable("none".into());
+        let fresh = || NodeFreshness::Fresh { until };
+        let none = || NodeFreshness::NotApplicable("none".into());
         for (verdicts, degraded, reason) in [
             (vec![], true, StatusReason::NoNodesCovered),
             (
@@ -398,22 +416,22 @@ mod tests {
                 StatusReason::AsExpected,
             ),
             (
-                vec![("a", Verdict::Pending { until }), ("b", fresh())],
+                vec![("a", NodeFreshness::Pending { until }), ("b", fresh())],
                 false,
                 StatusReason::BackupPending,
             ),
             (
-                vec![("a", Verdict::Stale("old".into())), ("b", fresh())],
+                vec![("a", NodeFreshness::Stale("old".into())), ("b", fresh())],
                 true,
                 StatusReason::BackupsStale,
             ),
         ] {
-            let judged = sum_up(&verdicts);
+            let judged = summarize_nodes(&verdicts);
             assert_eq!((judged.degraded, judged.reason), (degraded, reason));
         }
         let many: Vec<_> = (0..9)
-            .map(|_| ("n", Verdict::Stale("old".into())))
+            .map(|_| ("n", NodeFreshness::Stale("old".into())))
             .collect();
-        assert!(sum_up(&many).message.ends_with("(and 4 more)"));
+        assert!(summarize_nodes(&many).message.ends_with("(and 4 more)"));
     }
 }

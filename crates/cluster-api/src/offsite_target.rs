@@ -13,7 +13,7 @@ pub const DEFAULT_TARGET: &str = "default";
 /// The Secret with the object store's credentials. Only backup server pods mount or read it.
 pub const CREDENTIALS_SECRET: &str = "etcd-lifeboat-offsite";
 /// Default of `spec.schedule`.
-pub const DEFAULT_COPY_SCHEDULE: &str = "@hourly";
+pub const DEFAULT_UPLOAD_SCHEDULE: &str = "@hourly";
 
 /// The destination, encryption keys, schedule and retention policy for off-site backups.
 #[derive(CustomResource, JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]

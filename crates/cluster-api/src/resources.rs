@@ -9,7 +9,7 @@
 // kube's derive repeats each `pub struct` in a private module, which triggers this lint.
 #![allow(unreachable_pub)]
 
-use crate::api_group::{Group, InGroup};
+use crate::api_group::{ApiGroup, GroupedResource};
 use crate::offsite_target::OffsiteTarget;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
     CustomResourceDefinition, JSONSchemaProps, JSONSchemaPropsOrArray,
@@ -26,23 +26,23 @@ pub const DEFAULT_SCHEDULE: &str = "*/5 * * * *";
 /// Default of `spec.etcd.timeZone`.
 pub const DEFAULT_TIME_ZONE: &str = "UTC";
 /// Default of `maxNumberOfBackups` for `Backup/default`.
-pub const DEFAULT_BACKUP_NUMBER: i32 = 3;
+pub const DEFAULT_BACKUP_RETENTION_NUMBER: i32 = 3;
 /// Default of `maxNumberOfBackups` for every other `Backup`.
-pub const DEFAULT_NUMBER: i32 = 15;
+pub const DEFAULT_RETENTION_NUMBER: i32 = 15;
 /// Default of `maxSizeOfBackupsGb`, in GiB.
-pub const DEFAULT_SIZE_GB: i32 = 10;
+pub const DEFAULT_RETENTION_SIZE_GB: i32 = 10;
 /// Annotation of an `EtcdBackup`: the `Backup` that requested it.
 pub const BACKUP_ANNOTATION: &str = "lifeboat.etcd.io/backup";
 /// Annotation of a `Backup`: an RFC 3339 time. Each server whose latest backup is older takes one
 /// immediately.
 pub const REQUESTED_AT: &str = "lifeboat.etcd.io/backup-requested-at";
 /// The maximum number of additional etcd instances in a `NodeBackup` status.
-pub const OTHER_ETCD_ENTRIES: usize = 8;
+pub const MAX_OTHER_ETCD_ENTRIES: usize = 8;
 /// The maximum number of backups in a `NodeBackup` status.
-pub const NODE_BACKUP_ENTRIES: usize = 20;
+pub const MAX_NODE_BACKUP_ENTRIES: usize = 20;
 
-pub type Backup = InGroup<BackupDefinition>;
-pub type EtcdBackup = InGroup<EtcdBackupDefinition>;
+pub type Backup = GroupedResource<BackupDefinition>;
+pub type EtcdBackup = GroupedResource<EtcdBackupDefinition>;
 
 /// The desired backup configuration. The Backup named "default" stores backups on the local disk of
 /// every control-plane node. Any other Backup stores them in a PersistentVolumeClaim, or on the
@@ -79,12 +79,12 @@ pub struct EtcdBackupPolicy {
     /// The backup schedule, as a five-field cron expression or a descriptor such as @hourly.
     /// Defaults to every five minutes.
     #[serde(skip_serializing_if = "String::is_empty")]
-    #[schemars(length(max = 512), extend("x-kubernetes-validations" = crate::admission::schedule()))]
+    #[schemars(length(max = 512), extend("x-kubernetes-validations" = crate::admission::schedule_rules()))]
     pub schedule: String,
     /// The IANA time zone in which the schedule is interpreted, such as Europe/Berlin. Defaults to
     /// UTC.
     #[serde(skip_serializing_if = "String::is_empty")]
-    #[schemars(length(max = 64), extend("x-kubernetes-validations" = crate::admission::time_zone()))]
+    #[schemars(length(max = 64), extend("x-kubernetes-validations" = crate::admission::time_zone_rules()))]
     pub time_zone: String,
     /// The policy that determines which backups are retained. The latest verified backup is always
     /// retained. By default, the latest 15 backups are retained, or the latest 3 for the Backup
@@ -546,7 +546,7 @@ pub struct Attempt {
 /// Returns all CRDs. As upstream, they have no schema defaults; each field's description states its
 /// default.
 #[must_use]
-pub fn crds(group: Group) -> [CustomResourceDefinition; 4] {
+pub fn crds(group: ApiGroup) -> [CustomResourceDefinition; 4] {
     let mut all = [
         BackupDefinition::crd(),
         EtcdBackupDefinition::crd(),
@@ -554,9 +554,9 @@ pub fn crds(group: Group) -> [CustomResourceDefinition; 4] {
         OffsiteTarget::crd(),
     ];
     for definition in &mut all {
-        if group == Group::Lifeboat {
-            definition.spec.group = Group::OWN.into();
-            let name = format!("{}.{}", definition.spec.names.plural, Group::OWN);
+        if group == ApiGroup::Lifeboat {
+            definition.spec.group = ApiGroup::OWN.into();
+            let name = format!("{}.{}", definition.spec.names.plural, ApiGroup::OWN);
             definition.metadata.name = Some(name);
         }
         for version in &mut definition.spec.versions {

@@ -1,6 +1,6 @@
 //! Represents the settings of a `Backup` independently of its API group.
 
-use crate::annotations::tiered_retention::history;
+use crate::annotations::tiered_retention::parse_tiered_retention;
 use crate::resources::{Backup, BackupSpec, REQUESTED_AT};
 use crate::validation::validate;
 use kube::ResourceExt;
@@ -14,19 +14,19 @@ const UID_PREFIX: &str = "uid:";
 
 /// Everything in a `Backup` that decides when backups are taken and which are retained.
 #[derive(Serialize, Deserialize, Debug, Clone, PartialEq)]
-pub struct Settings {
+pub struct BackupSettings {
     pub spec: BackupSpec,
     /// The annotations for which [`is_setting`] is true.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub annotations: BTreeMap<String, String>,
 }
 
-impl Settings {
+impl BackupSettings {
     #[must_use]
     pub fn from_backup(backup: &Backup) -> Self {
         let mut annotations = backup.annotations().clone();
         annotations.retain(|key, _| is_setting(key));
-        Settings {
+        BackupSettings {
             spec: backup.spec.clone(),
             annotations,
         }
@@ -35,7 +35,7 @@ impl Settings {
     /// Returns whether the schedule and retention are valid for a `Backup` with this name.
     #[must_use]
     pub fn is_valid(&self, name: &str) -> bool {
-        validate(name, &self.spec).is_ok() && history(&self.annotations).is_ok()
+        validate(name, &self.spec).is_ok() && parse_tiered_retention(&self.annotations).is_ok()
     }
 }
 

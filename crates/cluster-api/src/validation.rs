@@ -1,14 +1,15 @@
 //! Validates a `Backup` and fills in its defaults.
 
 use crate::resources::{
-    BackupSpec, DEFAULT_BACKUP, DEFAULT_BACKUP_NUMBER, DEFAULT_NUMBER, DEFAULT_SCHEDULE,
-    DEFAULT_SIZE_GB, DEFAULT_TIME_ZONE, RetentionNumber, RetentionPolicy, RetentionType,
+    BackupSpec, DEFAULT_BACKUP, DEFAULT_BACKUP_RETENTION_NUMBER, DEFAULT_RETENTION_NUMBER,
+    DEFAULT_RETENTION_SIZE_GB, DEFAULT_SCHEDULE, DEFAULT_TIME_ZONE, RetentionNumber,
+    RetentionPolicy, RetentionType,
 };
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
-use policy::metadata::{ON_DEMAND, is_origin};
-use policy::retention::rules::Policy;
-use policy::retention::tiers::history_origin;
+use policy::metadata::{ON_DEMAND, is_valid_origin};
+use policy::retention::rules::RetentionLimit;
+use policy::retention::tiers::tiered_origin;
 use policy::schedule::cron::Schedule;
 
 /// A valid `Backup` with all defaults filled in.
@@ -19,7 +20,7 @@ pub struct ValidBackup {
     /// The time zone as written, or the default. It is in the time zone database.
     pub time_zone: String,
     /// The retention policy, with defaults for omitted limits.
-    pub policy: Policy,
+    pub policy: RetentionLimit,
     /// `None` if backups are stored on each control-plane node's local disk.
     pub pvc_name: Option<String>,
 }
@@ -27,11 +28,11 @@ pub struct ValidBackup {
 impl ValidBackup {
     /// Returns the defaults of `Backup/default`.
     #[must_use]
-    pub fn of_servers() -> Self {
+    pub fn for_default_backup() -> Self {
         ValidBackup {
             schedule: DEFAULT_SCHEDULE.into(),
             time_zone: DEFAULT_TIME_ZONE.into(),
-            policy: Policy::Number(DEFAULT_BACKUP_NUMBER.unsigned_abs().into()),
+            policy: RetentionLimit::Number(DEFAULT_BACKUP_RETENTION_NUMBER.unsigned_abs().into()),
             pvc_name: None,
         }
     }
@@ -78,7 +79,7 @@ pub fn validate(name: &str, spec: &BackupSpec) -> Result<ValidBackup, InvalidBac
             "metadata.name {name:?} is reserved for on-demand backups: choose a different name"
         ));
     }
-    if name == history_origin(DEFAULT_BACKUP) {
+    if name == tiered_origin(DEFAULT_BACKUP) {
         return invalid(format!(
             "metadata.name {name:?} is reserved for hourly and daily backups: choose a \
              different name"
@@ -93,11 +94,11 @@ pub fn validate(name: &str, spec: &BackupSpec) -> Result<ValidBackup, InvalidBac
         ));
     }
     let default_number = if is_default {
-        DEFAULT_BACKUP_NUMBER
+        DEFAULT_BACKUP_RETENTION_NUMBER
     } else {
-        DEFAULT_NUMBER
+        DEFAULT_RETENTION_NUMBER
     };
-    if !etcd.pvc_name.is_empty() && !is_origin(&etcd.pvc_name) {
+    if !etcd.pvc_name.is_empty() && !is_valid_origin(&etcd.pvc_name) {
         let short: String = etcd.pvc_name.chars().take(253).collect();
         return invalid(format!(
             "spec.etcd.pvcName {short:?} is not a valid PersistentVolumeClaim name: use \
@@ -105,17 +106,17 @@ pub fn validate(name: &str, spec: &BackupSpec) -> Result<ValidBackup, InvalidBac
         ));
     }
     Ok(ValidBackup {
-        policy: policy(etcd.retention_policy.as_ref(), default_number)?,
+        policy: validate_retention(etcd.retention_policy.as_ref(), default_number)?,
         schedule,
         time_zone,
         pvc_name: Some(etcd.pvc_name.clone()).filter(|name| !name.is_empty()),
     })
 }
 
-fn policy(
+fn validate_retention(
     retention: Option<&RetentionPolicy>,
     default_number: i32,
-) -> Result<Policy, InvalidBackup> {
+) -> Result<RetentionLimit, InvalidBackup> {
     let at_least_one = |field: &str, value: i32| {
         u64::try_from(value)
             .ok()
@@ -140,7 +141,7 @@ fn policy(
         )
     };
     let Some(retention) = retention else {
-        return number(None).map(Policy::Number);
+        return number(None).map(RetentionLimit::Number);
     };
     match retention.retention_type {
         RetentionType::RetentionSize if retention.retention_number.is_some() => {
@@ -151,9 +152,9 @@ fn policy(
             let value = set.and_then(|set| set.max_size_of_backups_gb);
             let gib = at_least_one(
                 "retentionSize.maxSizeOfBackupsGb",
-                value.unwrap_or(DEFAULT_SIZE_GB),
+                value.unwrap_or(DEFAULT_RETENTION_SIZE_GB),
             )?;
-            Ok(Policy::SizeBytes(gib.saturating_mul(1 << 30)))
+            Ok(RetentionLimit::SizeBytes(gib.saturating_mul(1 << 30)))
         }
         RetentionType::Other => Err(InvalidBackup(
             "unsupported value for spec.etcd.retentionPolicy.retentionType: this version of \
@@ -161,7 +162,7 @@ fn policy(
                 .into(),
         )),
         _ if retention.retention_size.is_some() => Err(misplaced("retentionSize", "RetentionSize")),
-        _ => number(retention.retention_number.as_ref()).map(Policy::Number),
+        _ => number(retention.retention_number.as_ref()).map(RetentionLimit::Number),
     }
 }
 
@@ -170,43 +171,46 @@ mod tests {
     use super::*;
     use serde_json::{Value, json};
 
-    fn judged(name: &str, etcd: Value) -> Result<ValidBackup, String> {
+    fn validate_json(name: &str, etcd: Value) -> Result<ValidBackup, String> {
         let spec = serde_json::from_value(json!({"etcd": etcd})).unwrap();
         validate(name, &spec).map_err(|error| error.to_string())
     }
 
     #[test]
-    fn what_a_backup_leaves_out_has_its_documented_default() {
-        let default = judged("default", json!({})).unwrap();
+    fn fills_in_documented_defaults() {
+        let default = validate_json("default", json!({})).unwrap();
         assert_eq!(
             (default.schedule.as_str(), default.time_zone.as_str()),
             ("*/5 * * * *", "UTC")
         );
-        assert_eq!(default.policy, Policy::Number(3));
-        assert_eq!(default, ValidBackup::of_servers());
+        assert_eq!(default.policy, RetentionLimit::Number(3));
+        assert_eq!(default, ValidBackup::for_default_backup());
         assert_eq!(
-            judged("weekly", json!({})).unwrap().policy,
-            Policy::Number(15)
+            validate_json("weekly", json!({})).unwrap().policy,
+            RetentionLimit::Number(15)
         );
         let kept = |retention: Value| {
-            judged("weekly", json!({"retentionPolicy": retention}))
+            validate_json("weekly", json!({"retentionPolicy": retention}))
                 .unwrap()
                 .policy
         };
-        assert_eq!(kept(json!({"retentionType": ""})), Policy::Number(15));
+        assert_eq!(
+            kept(json!({"retentionType": ""})),
+            RetentionLimit::Number(15)
+        );
         assert_eq!(
             kept(json!({"retentionType": "RetentionSize"})),
-            Policy::SizeBytes(10 << 30)
+            RetentionLimit::SizeBytes(10 << 30)
         );
         let seven = json!({"retentionType": "RetentionNumber", "retentionNumber": {"maxNumberOfBackups": 7}});
-        assert_eq!(kept(seven), Policy::Number(7));
+        assert_eq!(kept(seven), RetentionLimit::Number(7));
         let two =
             json!({"retentionType": "RetentionSize", "retentionSize": {"maxSizeOfBackupsGb": 2}});
-        assert_eq!(kept(two), Policy::SizeBytes(2 << 30));
+        assert_eq!(kept(two), RetentionLimit::SizeBytes(2 << 30));
     }
 
     #[test]
-    fn what_can_not_be_done_is_told_with_what_to_write() {
+    fn errors_explain_the_fix() {
         for (name, etcd, expected) in [
             (
                 "a",
@@ -238,14 +242,14 @@ mod tests {
                 "must be at least 1, found 0",
             ),
         ] {
-            let error = judged(name, etcd).unwrap_err();
+            let error = validate_json(name, etcd).unwrap_err();
             assert!(error.contains(expected), "{error}");
         }
     }
 
     #[test]
-    fn what_another_version_wrote_is_read_as_far_as_it_is_known() {
-        let result = judged(
+    fn rejects_unknown_retention_type() {
+        let result = validate_json(
             "a",
             json!({"retentionPolicy": {"retentionType": "RetentionAge", "retentionAge": {}}, "more": 1}),
         );

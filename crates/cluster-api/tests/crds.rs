@@ -1,6 +1,6 @@
 //! Tests that the CRDs stay compatible with those of every released version.
 
-use cluster_api::api_group::Group;
+use cluster_api::api_group::ApiGroup;
 use cluster_api::resources::crds;
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 const BEFORE: [(&str, &str); 1] = [("0.1.0", include_str!("crds/version-0.1.0.json"))];
 
 #[test]
-fn the_definitions_of_this_version_are_kept_for_those_to_come() {
+fn current_version_has_recorded_crds() {
     assert!(
         BEFORE
             .iter()
@@ -18,10 +18,11 @@ fn the_definitions_of_this_version_are_kept_for_those_to_come() {
 }
 
 #[test]
-fn whatever_a_version_before_has_written_is_taken_and_kept() {
+fn crds_are_backward_compatible() {
     // The recorded CRDs are in OpenShift's groups. Ours must have the same fields, so that objects
     // can move between the groups.
-    let both = [Group::OpenShift, Group::Lifeboat].map(|group| BEFORE.map(|old| (group, old)));
+    let both =
+        [ApiGroup::OpenShift, ApiGroup::Lifeboat].map(|group| BEFORE.map(|old| (group, old)));
     for (group, (version, text)) in both.into_iter().flatten() {
         let now = serde_json::to_value(crds(group)).unwrap();
         let before: Vec<Value> = serde_json::from_str(text).unwrap();
@@ -31,8 +32,8 @@ fn whatever_a_version_before_has_written_is_taken_and_kept() {
                 assert_eq!(before["spec"][part], now["spec"][part], "{version} {name}");
             }
             let group = match group {
-                Group::OpenShift => before["spec"]["group"].as_str(),
-                Group::Lifeboat => Some("lifeboat.etcd.io"),
+                ApiGroup::OpenShift => before["spec"]["group"].as_str(),
+                ApiGroup::Lifeboat => Some("lifeboat.etcd.io"),
             };
             assert_eq!(now["spec"]["group"].as_str(), group, "{version} {name}");
             let schema =
@@ -94,7 +95,7 @@ fn compare(path: &str, before: &Value, now: &Value, broken: &mut Vec<String>) {
 }
 
 #[test]
-fn what_would_break_is_seen() {
+fn compare_detects_breaking_changes() {
     let before = serde_json::json!({"type": "object", "properties": {"a": {"type": "string", "enum": ["x"]}, "b": {"type": "integer", "minimum": 1}}});
     for (change, told) in [
         (

@@ -1,10 +1,10 @@
 //! Detects the API group of a cluster's `Backup`s, and finds ignored objects in the other group.
 
 use crate::crd_schema::is_served;
-use crate::legacy_crds::leftovers;
+use crate::legacy_crds::leftover_crds;
 use crate::lenient::Lenient;
 use crate::names::is_managed_by_us;
-use cluster_api::api_group::Group;
+use cluster_api::api_group::ApiGroup;
 use cluster_api::resources::{Backup, EtcdBackup};
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
@@ -15,48 +15,53 @@ use std::fmt::Debug;
 
 /// Annotation that marks our own `Backup` CRD as active. The operator sets it when it abandons a
 /// legacy CRD that still has our label, because on OpenShift it must not modify that CRD.
-pub const IN_USE: &str = "lifeboat.etcd.io/in-use";
+pub const IN_USE_ANNOTATION: &str = "lifeboat.etcd.io/in-use";
 /// OpenShift's configuration API. The legacy `Backup` CRD uses a different version of this group.
 pub(crate) const OPENSHIFT_CONFIG: &str = "config.openshift.io/v1";
 
 /// Returns the active group: our own if its CRD exists, unless the cluster still has a legacy CRD
 /// that we created. A cluster thus keeps its group until it is migrated or the group is unusable.
-pub async fn read_group(client: &Client) -> Result<Group, kube::Error> {
+pub async fn read_group(client: &Client) -> Result<ApiGroup, kube::Error> {
     let crds: Api<CustomResourceDefinition> = Api::all(client.clone());
     let read = async {
-        let Some(own) = crds.get_metadata_opt(&name(Group::Lifeboat)).await? else {
-            return Ok(Group::OpenShift);
+        let Some(own) = crds
+            .get_metadata_opt(&backup_crd_name(ApiGroup::Lifeboat))
+            .await?
+        else {
+            return Ok(ApiGroup::OpenShift);
         };
-        if own.annotations().contains_key(IN_USE) {
-            return Ok(Group::Lifeboat);
+        if own.annotations().contains_key(IN_USE_ANNOTATION) {
+            return Ok(ApiGroup::Lifeboat);
         }
-        let old = crds.get_metadata_opt(&name(Group::OpenShift)).await?;
+        let old = crds
+            .get_metadata_opt(&backup_crd_name(ApiGroup::OpenShift))
+            .await?;
         Ok(if old.is_some_and(|old| is_managed_by_us(old.labels())) {
-            Group::OpenShift
+            ApiGroup::OpenShift
         } else {
-            Group::Lifeboat
+            ApiGroup::Lifeboat
         })
     };
     match read.await {
         // Without permission to read CRDs, fall back to API discovery.
         Err(kube::Error::Api(status)) if status.code == 403 => {
-            let is_own = !has_backups(client, Group::OpenShift).await?
-                && has_backups(client, Group::Lifeboat).await?;
+            let is_own = !serves_backups(client, ApiGroup::OpenShift).await?
+                && serves_backups(client, ApiGroup::Lifeboat).await?;
             Ok(if is_own {
-                Group::Lifeboat
+                ApiGroup::Lifeboat
             } else {
-                Group::OpenShift
+                ApiGroup::OpenShift
             })
         }
         read => read,
     }
 }
 
-fn name(group: Group) -> String {
+fn backup_crd_name(group: ApiGroup) -> String {
     group.crd_name::<Backup>()
 }
 
-async fn has_backups(client: &Client, group: Group) -> Result<bool, kube::Error> {
+async fn serves_backups(client: &Client, group: ApiGroup) -> Result<bool, kube::Error> {
     is_served(
         client,
         &Backup::api_version(&group),
@@ -66,19 +71,19 @@ async fn has_backups(client: &Client, group: Group) -> Result<bool, kube::Error>
 }
 
 /// An object in the inactive API group, with a message that explains the remedy.
-pub struct Ignored {
+pub struct IgnoredObject {
     pub object: ObjectReference,
     pub problem: String,
 }
 
 /// Lists the `Backup`s and `EtcdBackup`s in the inactive group. Returns nothing if that group does
 /// not exist or cannot be read.
-pub async fn ignored(client: &Client, in_force: Group) -> Vec<Ignored> {
-    if in_force == Group::Lifeboat && belong_to_openshift(client).await.unwrap_or(true) {
+pub async fn list_ignored_objects(client: &Client, in_force: ApiGroup) -> Vec<IgnoredObject> {
+    if in_force == ApiGroup::Lifeboat && belong_to_openshift(client).await.unwrap_or(true) {
         return Vec::new();
     }
-    let mut all = ignored_of::<Backup>(client, in_force).await;
-    all.extend(ignored_of::<EtcdBackup>(client, in_force).await);
+    let mut all = list_ignored_kind::<Backup>(client, in_force).await;
+    all.extend(list_ignored_kind::<EtcdBackup>(client, in_force).await);
     all
 }
 
@@ -88,18 +93,23 @@ async fn belong_to_openshift(client: &Client) -> Result<bool, kube::Error> {
         return Ok(false);
     }
     let crds: Api<CustomResourceDefinition> = Api::all(client.clone());
-    let own = crds.get_metadata(&name(Group::Lifeboat)).await?;
-    Ok(own.annotations().contains_key(IN_USE) || leftovers(client).await?.is_empty())
+    let own = crds
+        .get_metadata(&backup_crd_name(ApiGroup::Lifeboat))
+        .await?;
+    Ok(
+        own.annotations().contains_key(IN_USE_ANNOTATION)
+            || leftover_crds(client).await?.is_empty(),
+    )
 }
 
-async fn ignored_of<K>(client: &Client, in_force: Group) -> Vec<Ignored>
+async fn list_ignored_kind<K>(client: &Client, in_force: ApiGroup) -> Vec<IgnoredObject>
 where
-    K: Resource<DynamicType = Group> + DeserializeOwned + Clone + Debug,
+    K: Resource<DynamicType = ApiGroup> + DeserializeOwned + Clone + Debug,
 {
     let other = in_force.other();
     let all: Api<Lenient<K>> = Api::all_with(client.clone(), &other);
     let found = all.list(&ListParams::default()).await;
-    let ignored = |object: Lenient<K>| Ignored {
+    let ignored = |object: Lenient<K>| IgnoredObject {
         problem: format!(
             "{} {} is ignored because the operator uses a different API group on this \
              cluster. Recreate it with apiVersion {}, or run `kubectl lifeboat \

@@ -1,13 +1,13 @@
 //! Detects a cluster's platform, node layout, operator namespace and API group.
 
 use crate::api_group::{OPENSHIFT_CONFIG, read_group};
-use crate::crd_schema::{ApiProblems, LegacyCrd, is_served, read_legacy_crds};
+use crate::crd_schema::{CrdProblems, LegacyCrdState, is_served, read_legacy_crds};
 use crate::lenient;
 use crate::lenient::Lenient;
-use crate::names::ROLES;
+use crate::names::CONTROL_PLANE_ROLE_LABELS;
 use crate::operator_namespace;
 use crate::watch::stream::watch_objects;
-use cluster_api::api_group::Group;
+use cluster_api::api_group::ApiGroup;
 use cluster_api::resources::{Backup, EtcdBackup};
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
@@ -18,11 +18,11 @@ use kube::core::{ApiResource, GroupVersionKind};
 use kube::runtime::watcher;
 pub use platform::Platform;
 use platform::kubeadm::ClusterConfiguration;
-use platform::{ClusterSigns, NodeLayout, of_cluster};
+use platform::{NodeLayout, PlatformHints, detect_cluster_platform};
 use serde_json::Value;
 
 /// The SecurityContextConstraints API, which OpenShift and MicroShift serve.
-const CONSTRAINTS: (&str, &str) = ("security.openshift.io/v1", "securitycontextconstraints");
+const SCC_API: (&str, &str) = ("security.openshift.io/v1", "securitycontextconstraints");
 
 /// Where kubeadm, and therefore kubespray, stores the cluster configuration.
 pub const KUBEADM_NAMESPACE: &str = "kube-system";
@@ -31,7 +31,7 @@ pub const KUBEADM_CONFIG: &str = "kubeadm-config";
 /// The feature gate for automated backups, named as upstream.
 pub const FEATURE_GATE: &str = "AutomatedEtcdBackup";
 
-pub fn gate_off_message() -> String {
+pub fn feature_gate_disabled_message() -> String {
     format!(
         "backup servers are not running because the operator's {FEATURE_GATE} feature gate is \
          disabled. Existing backups are not affected. Start the operator with \
@@ -40,7 +40,7 @@ pub fn gate_off_message() -> String {
     )
 }
 
-pub const EXTERNAL_CONTROL_PLANE: &str = "backups are disabled: this cluster's control plane is hosted externally, so etcd does not \
+pub const EXTERNAL_CONTROL_PLANE_MESSAGE: &str = "backups are disabled: this cluster's control plane is hosted externally, so etcd does not \
  run on any of its nodes";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -54,9 +54,9 @@ pub struct ClusterInfo {
     pub namespace: String,
     /// Whether the control plane, including etcd, is hosted outside this cluster.
     pub external: bool,
-    pub api_problems: ApiProblems,
+    pub api_problems: CrdProblems,
     /// The API group of `Backup` and `EtcdBackup`.
-    pub group: Group,
+    pub group: ApiGroup,
 }
 
 /// Returns the active operator's namespace. The other candidate may belong to anyone and must not
@@ -93,16 +93,16 @@ pub async fn read_cluster_info(client: &Client) -> Result<ClusterInfo, kube::Err
         false => kubeadm_configuration(client).await?,
     };
     let (group, api_problems) = match read_group(client).await? {
-        Group::Lifeboat => (Group::Lifeboat, ApiProblems::default()),
-        Group::OpenShift => {
+        ApiGroup::Lifeboat => (ApiGroup::Lifeboat, CrdProblems::default()),
+        ApiGroup::OpenShift => {
             let gate = gates.is_some_and(|gates| is_enabled(&gates.data, FEATURE_GATE));
             choose_group(openshift, gate, read_legacy_crds(client).await?)
         }
     };
-    Ok(classify(&ClusterFacts {
-        signs: ClusterSigns {
+    Ok(classify(&ClusterObservations {
+        signs: PlatformHints {
             openshift,
-            constraints: is_served(client, CONSTRAINTS.0, CONSTRAINTS.1).await?,
+            constraints: is_served(client, SCC_API.0, SCC_API.1).await?,
             kubelet_version: info.kubelet_version,
             os_image: info.os_image,
             node_labels: node
@@ -123,17 +123,17 @@ pub async fn read_cluster_info(client: &Client) -> Result<ClusterInfo, kube::Err
 
 /// Decides whether an installation can stay in the legacy groups. On OpenShift we never create
 /// their CRDs, and with the feature gate on, OpenShift's own operator acts on their objects.
-fn choose_group(openshift: bool, gate: bool, crds: [LegacyCrd; 2]) -> (Group, ApiProblems) {
-    let is_usable = crds.iter().all(|crd| *crd == LegacyCrd::Usable);
+fn choose_group(openshift: bool, gate: bool, crds: [LegacyCrdState; 2]) -> (ApiGroup, CrdProblems) {
+    let is_usable = crds.iter().all(|crd| *crd == LegacyCrdState::Usable);
     let [backup, request] = crds;
-    if (openshift && (gate || !is_usable)) || matches!(backup, LegacyCrd::Incompatible(_)) {
-        return (Group::Lifeboat, ApiProblems::default());
+    if (openshift && (gate || !is_usable)) || matches!(backup, LegacyCrdState::Incompatible(_)) {
+        return (ApiGroup::Lifeboat, CrdProblems::default());
     }
     let etcd_backup = match request {
-        LegacyCrd::Incompatible(problem) => Some(problem),
-        LegacyCrd::Usable | LegacyCrd::Missing => None,
+        LegacyCrdState::Incompatible(problem) => Some(problem),
+        LegacyCrdState::Usable | LegacyCrdState::Missing => None,
     };
-    (Group::OpenShift, ApiProblems { etcd_backup })
+    (ApiGroup::OpenShift, CrdProblems { etcd_backup })
 }
 
 /// Returns whether OpenShift's own operator acts on the objects in the legacy groups.
@@ -147,7 +147,7 @@ async fn control_plane_node(client: &Client) -> Result<Option<Node>, kube::Error
     let nodes: Api<Lenient<Node>> = Api::all(client.clone());
     // Fetch several, because unparsable nodes are skipped.
     let some = ListParams::default().limit(10);
-    let labelled = ROLES.map(|role| some.clone().labels(role));
+    let labelled = CONTROL_PLANE_ROLE_LABELS.map(|role| some.clone().labels(role));
     for params in labelled.into_iter().chain([some]) {
         let (found, _) = lenient::list(&nodes, &params).await?;
         if let Some(node) = found.into_iter().next() {
@@ -166,7 +166,7 @@ async fn kubeadm_configuration(client: &Client) -> Result<ClusterConfiguration, 
         read => read?,
     };
     let text = map.and_then(|map| map.data?.remove("ClusterConfiguration"));
-    Ok(ClusterConfiguration::read(&text.unwrap_or_default()))
+    Ok(ClusterConfiguration::parse(&text.unwrap_or_default()))
 }
 
 /// Waits until the cluster's properties differ from `was`.
@@ -180,8 +180,8 @@ pub async fn wait_for_change(client: &Client, was: &ClusterInfo) {
             .boxed()
     };
     let mut events = futures::stream::select(
-        watch(Group::OpenShift.crd_name::<Backup>()),
-        watch(Group::OpenShift.crd_name::<EtcdBackup>()),
+        watch(ApiGroup::OpenShift.crd_name::<Backup>()),
+        watch(ApiGroup::OpenShift.crd_name::<EtcdBackup>()),
     )
     .boxed();
     if was.platform == Platform::OpenShift {
@@ -190,7 +190,7 @@ pub async fn wait_for_change(client: &Client, was: &ClusterInfo) {
         let gates: Api<DynamicObject> = Api::all_with(client.clone(), &resource);
         let gates = watch_objects(gates, watcher::Config::default()).map(|event| event.is_ok());
         // Creating this CRD activates our own group if the legacy CRDs belong to OpenShift.
-        let own = watch(Group::Lifeboat.crd_name::<Backup>());
+        let own = watch(ApiGroup::Lifeboat.crd_name::<Backup>());
         events = futures::stream::select_all([events, gates.boxed(), own]).boxed();
     }
     while let Some(is_change) = events.next().await {
@@ -202,7 +202,7 @@ pub async fn wait_for_change(client: &Client, was: &ClusterInfo) {
 
 /// Returns OpenShift's infrastructure type (`None` on other platforms) and whether the control
 /// plane is a single node.
-pub async fn infrastructure(client: &Client) -> Result<(Option<String>, bool), kube::Error> {
+pub async fn read_infrastructure(client: &Client) -> Result<(Option<String>, bool), kube::Error> {
     let found = get_config_object(client, "Infrastructure", "cluster").await?;
     let Some(found) = found else {
         return Ok((None, false));
@@ -214,12 +214,12 @@ pub async fn infrastructure(client: &Client) -> Result<(Option<String>, bool), k
 }
 
 /// The observations from which a `ClusterInfo` is derived.
-struct ClusterFacts {
-    signs: ClusterSigns,
+struct ClusterObservations {
+    signs: PlatformHints,
     etcd_has_a_user: bool,
     external: bool,
-    api_problems: ApiProblems,
-    group: Group,
+    api_problems: CrdProblems,
+    group: ApiGroup,
     namespace: &'static str,
 }
 
@@ -243,8 +243,8 @@ fn is_external(infrastructure: &Value) -> bool {
     topology.and_then(Value::as_str) == Some("External")
 }
 
-fn classify(facts: &ClusterFacts) -> ClusterInfo {
-    let ClusterFacts {
+fn classify(facts: &ClusterObservations) -> ClusterInfo {
+    let ClusterObservations {
         signs,
         etcd_has_a_user,
         external,
@@ -252,7 +252,7 @@ fn classify(facts: &ClusterFacts) -> ClusterInfo {
         group,
         namespace,
     } = facts;
-    let (platform, layout) = of_cluster(signs);
+    let (platform, layout) = detect_cluster_platform(signs);
     ClusterInfo {
         platform,
         layout,
@@ -283,7 +283,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_cluster_is_told_by_its_own_signs() {
+    fn detects_platform() {
         for (openshift, kubelet, platform) in [
             (true, "v1.33.4", Platform::OpenShift),
             (false, "v1.35.4+k3s1", Platform::K3s),
@@ -291,16 +291,16 @@ mod tests {
             (false, "v1.35.4+k0s", Platform::K0s),
             (false, "v1.37.2", Platform::Kubeadm),
         ] {
-            let info = classify(&ClusterFacts {
-                signs: ClusterSigns {
+            let info = classify(&ClusterObservations {
+                signs: PlatformHints {
                     openshift,
                     kubelet_version: kubelet.into(),
-                    ..ClusterSigns::default()
+                    ..PlatformHints::default()
                 },
                 etcd_has_a_user: false,
                 external: false,
-                api_problems: ApiProblems::default(),
-                group: Group::default(),
+                api_problems: CrdProblems::default(),
+                group: ApiGroup::default(),
                 namespace: "etcd-lifeboat",
             });
             assert_eq!(info.platform, platform);
@@ -308,18 +308,18 @@ mod tests {
     }
 
     #[test]
-    fn the_legacy_groups_are_used_only_while_they_are_usable() {
-        use LegacyCrd::{Missing, Usable};
-        let other = || LegacyCrd::Incompatible("no field".into());
+    fn legacy_groups_are_used_only_while_usable() {
+        use LegacyCrdState::{Missing, Usable};
+        let other = || LegacyCrdState::Incompatible("no field".into());
         for (openshift, gate, crds, group) in [
-            (true, false, [Usable, Usable], Group::OpenShift),
-            (true, true, [Usable, Usable], Group::Lifeboat),
-            (true, false, [Missing, Usable], Group::Lifeboat),
-            (true, false, [Usable, Missing], Group::Lifeboat),
-            (true, false, [Usable, other()], Group::Lifeboat),
-            (false, false, [Missing, Missing], Group::OpenShift),
-            (false, false, [Usable, other()], Group::OpenShift),
-            (false, false, [other(), Usable], Group::Lifeboat),
+            (true, false, [Usable, Usable], ApiGroup::OpenShift),
+            (true, true, [Usable, Usable], ApiGroup::Lifeboat),
+            (true, false, [Missing, Usable], ApiGroup::Lifeboat),
+            (true, false, [Usable, Missing], ApiGroup::Lifeboat),
+            (true, false, [Usable, other()], ApiGroup::Lifeboat),
+            (false, false, [Missing, Missing], ApiGroup::OpenShift),
+            (false, false, [Usable, other()], ApiGroup::OpenShift),
+            (false, false, [other(), Usable], ApiGroup::Lifeboat),
         ] {
             assert_eq!(
                 choose_group(openshift, gate, crds.clone()).0,
@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn openshifts_gate_and_topology_are_read_where_they_are() {
+    fn reads_openshift_feature_gate_and_topology() {
         let gates = |list: &str| json!({"status": {"featureGates": [{"version": "4.20.0", list: [{"name": FEATURE_GATE}]}]}});
         assert!(is_enabled(&gates("enabled"), FEATURE_GATE));
         assert!(!is_enabled(&gates("disabled"), FEATURE_GATE));

@@ -4,7 +4,7 @@
 //! wait as long as their connection exists, and a connection can die silently, for example when a
 //! pod's network is recreated.
 
-use crate::env_settings::{WrongSetting, checked};
+use crate::env_settings::{InvalidClientConfig, validate_config};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::{Method, Request, Response, StatusCode};
@@ -15,12 +15,12 @@ use std::time::Duration;
 use tower_service::Service;
 
 #[derive(Debug, Clone, Copy)]
-struct Limits {
+struct RequestTimeouts {
     read: Duration,
     write: Duration,
 }
 
-const LIMITS: Limits = Limits {
+const DEFAULT_TIMEOUTS: RequestTimeouts = RequestTimeouts {
     read: Duration::from_secs(30),
     // The API server may wait for webhooks until its own 60 s timeout.
     write: Duration::from_secs(65),
@@ -30,44 +30,47 @@ const LIMITS: Limits = Limits {
 #[non_exhaustive]
 pub enum ConnectError {
     #[error(transparent)]
-    Setting(#[from] WrongSetting),
+    Setting(#[from] InvalidClientConfig),
     #[error(transparent)]
     Client(#[from] Error),
 }
 
 /// Validates `config` and creates a client with the default timeouts.
 pub fn connect(config: Config) -> Result<Client, ConnectError> {
-    Ok(connect_within(LIMITS, checked(config)?)?)
+    Ok(connect_with_timeouts(
+        DEFAULT_TIMEOUTS,
+        validate_config(config)?,
+    )?)
 }
 
-fn connect_within(limits: Limits, mut config: Config) -> Result<Client, Error> {
+fn connect_with_timeouts(limits: RequestTimeouts, mut config: Config) -> Result<Client, Error> {
     // Request timeouts include connecting and give better errors. This one only cleans up
     // connection attempts that no request is waiting for.
     config.connect_timeout = Some(limits.write * 2);
-    Ok(limited(Client::try_from(config)?, limits))
+    Ok(wrap_with_timeouts(Client::try_from(config)?, limits))
 }
 
 /// Applies `timeout`, or the default timeouts, to every request of a client.
 #[must_use]
-pub fn with_time_limits(client: Client, timeout: Option<Duration>) -> Client {
-    let limits = timeout.map_or(LIMITS, |limit| Limits {
+pub fn with_request_timeout(client: Client, timeout: Option<Duration>) -> Client {
+    let limits = timeout.map_or(DEFAULT_TIMEOUTS, |limit| RequestTimeouts {
         read: limit,
         write: limit,
     });
-    limited(client, limits)
+    wrap_with_timeouts(client, limits)
 }
 
-fn limited(client: Client, limits: Limits) -> Client {
+fn wrap_with_timeouts(client: Client, limits: RequestTimeouts) -> Client {
     let namespace = client.default_namespace().to_string();
-    Client::new(Limited { client, limits }, namespace)
+    Client::new(TimeoutService { client, limits }, namespace)
 }
 
-struct Limited {
+struct TimeoutService {
     client: Client,
-    limits: Limits,
+    limits: RequestTimeouts,
 }
 
-impl Service<Request<Body>> for Limited {
+impl Service<Request<Body>> for TimeoutService {
     type Response = Response<Body>;
     type Error = Error;
     type Future = BoxFuture<'static, Result<Response<Body>, Error>>;
@@ -119,7 +122,7 @@ mod tests {
     use std::net::TcpListener;
 
     /// Returns a client for a server that sends `answer` to each request and then stays silent.
-    fn client_of(answer: &'static str) -> Client {
+    fn stalling_client(answer: &'static str) -> Client {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}/", listener.local_addr().unwrap());
         std::thread::spawn(move || {
@@ -132,19 +135,19 @@ mod tests {
                 });
             }
         });
-        let limits = Limits {
+        let limits = RequestTimeouts {
             read: Duration::from_millis(200),
             write: Duration::from_millis(300),
         };
-        connect_within(limits, Config::new(url.parse().unwrap())).unwrap()
+        connect_with_timeouts(limits, Config::new(url.parse().unwrap())).unwrap()
     }
 
     #[tokio::test]
-    async fn a_request_whose_connection_dies_in_silence_is_given_up_and_named() {
+    async fn stalled_request_times_out() {
         const HALF: &str =
             "HTTP/1.1 200 OK\r\ncontent-type: application/json\r\ncontent-length: 100\r\n\r\n{";
         for answer in ["", HALF] {
-            let nodes: Api<Node> = Api::all(client_of(answer));
+            let nodes: Api<Node> = Api::all(stalling_client(answer));
             let requests = async {
                 let got = nodes.get("a").await.map(drop);
                 let made = nodes.create(&PostParams::default(), &Node::default()).await;
@@ -161,10 +164,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_watch_may_be_silent_once_it_has_begun_and_not_before() {
+    async fn watch_times_out_only_before_response_headers() {
         const BEGUN: &str = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n";
         let watch = async |answer| {
-            let nodes: Api<Node> = Api::all(client_of(answer));
+            let nodes: Api<Node> = Api::all(stalling_client(answer));
             let params = WatchParams::default();
             let begun = tokio::time::timeout(Duration::from_secs(60), nodes.watch(&params, "0"));
             let events = begun.await.expect("no watch waits for ever")?;

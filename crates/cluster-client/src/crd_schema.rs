@@ -4,8 +4,8 @@
 //! API server silently drops unknown fields. The operator restarts and checks again when a CRD
 //! changes.
 
-use crate::legacy_crds::Ownership;
-use cluster_api::api_group::Group;
+use crate::legacy_crds::CrdOwnership;
+use cluster_api::api_group::ApiGroup;
 use cluster_api::resources::{Backup, EtcdBackup, crds};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
     CustomResourceDefinition, JSONSchemaProps,
@@ -17,7 +17,7 @@ use kube::{Client, ResourceExt};
 fn written_fields() -> [(String, &'static [&'static str]); 2] {
     [
         (
-            Group::OpenShift.crd_name::<Backup>(),
+            ApiGroup::OpenShift.crd_name::<Backup>(),
             &[
                 "spec.etcd.schedule",
                 "spec.etcd.timeZone",
@@ -26,7 +26,7 @@ fn written_fields() -> [(String, &'static [&'static str]); 2] {
             ],
         ),
         (
-            Group::OpenShift.crd_name::<EtcdBackup>(),
+            ApiGroup::OpenShift.crd_name::<EtcdBackup>(),
             &["spec.pvcName", "status.conditions", "status.backupJob.name"],
         ),
     ]
@@ -51,12 +51,12 @@ pub(crate) async fn is_served(
 /// Incompatibilities of CRDs that another component manages. If `Backup` itself is affected, the
 /// operator uses our own group instead.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ApiProblems {
+pub struct CrdProblems {
     /// Why no `EtcdBackup` can be written.
     pub etcd_backup: Option<String>,
 }
 
-impl ApiProblems {
+impl CrdProblems {
     /// Returns all problem messages.
     pub fn iter(&self) -> impl Iterator<Item = &String> {
         self.etcd_backup.iter()
@@ -64,7 +64,7 @@ impl ApiProblems {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum LegacyCrd {
+pub(crate) enum LegacyCrdState {
     /// Also assumed if the user is not allowed to read the CRD.
     Usable,
     /// The CRD does not exist or is being deleted.
@@ -74,21 +74,22 @@ pub(crate) enum LegacyCrd {
 }
 
 /// Reads the legacy CRDs of `Backup` and `EtcdBackup`.
-pub(crate) async fn read_legacy_crds(client: &Client) -> Result<[LegacyCrd; 2], kube::Error> {
+pub(crate) async fn read_legacy_crds(client: &Client) -> Result<[LegacyCrdState; 2], kube::Error> {
     let all: Api<CustomResourceDefinition> = Api::all(client.clone());
-    let mut states = [LegacyCrd::Usable, LegacyCrd::Usable];
+    let mut states = [LegacyCrdState::Usable, LegacyCrdState::Usable];
     for ((name, fields), state) in written_fields().into_iter().zip(&mut states) {
         let found = match all.get_opt(&name).await {
             Err(kube::Error::Api(status)) if status.code == 403 => continue,
             found => found?,
         };
         *state = match found.filter(|crd| crd.metadata.deletion_timestamp.is_none()) {
-            None => LegacyCrd::Missing,
+            None => LegacyCrdState::Missing,
             // Every version of our own CRD has the fields.
-            Some(crd) if Ownership::of(&crd.metadata) == Ownership::Ours => LegacyCrd::Usable,
-            Some(crd) => {
-                problem_of(&crd, fields).map_or(LegacyCrd::Usable, LegacyCrd::Incompatible)
+            Some(crd) if CrdOwnership::from_metadata(&crd.metadata) == CrdOwnership::Ours => {
+                LegacyCrdState::Usable
             }
+            Some(crd) => find_incompatibility(&crd, fields)
+                .map_or(LegacyCrdState::Usable, LegacyCrdState::Incompatible),
         };
     }
     Ok(states)
@@ -97,24 +98,24 @@ pub(crate) async fn read_legacy_crds(client: &Client) -> Result<[LegacyCrd; 2], 
 /// Returns whether a `Backup` CRD, in either group, has the fields that we read.
 pub fn has_backup_fields(crd: &CustomResourceDefinition) -> bool {
     let [(_, fields), _] = written_fields();
-    problem_of(crd, fields).is_none()
+    find_incompatibility(crd, fields).is_none()
 }
 
 /// Returns why a CRD cannot store these fields, if it cannot.
-fn problem_of(found: &CustomResourceDefinition, fields: &[&str]) -> Option<String> {
+fn find_incompatibility(found: &CustomResourceDefinition, fields: &[&str]) -> Option<String> {
     let name = found.name_any();
-    let own = crds(Group::OpenShift)
+    let own = crds(ApiGroup::OpenShift)
         .into_iter()
         .find(|own| own.name_any() == name)?;
     let version = own.spec.versions.first()?.name.clone();
     let Some(schema) = schema(found, &version) else {
         return Some(format!("the CRD {name} does not serve version {version}"));
     };
-    let own = schema_of_own(&own)?;
+    let own = first_version_schema(&own)?;
     let lacks = fields.iter().find(|field| {
-        let wanted = at(own, field).map(|schema| &schema.type_);
-        let there = at(schema, field);
-        there.is_none_or(|there| !keeps_all(there) && Some(&there.type_) != wanted)
+        let wanted = field_schema(own, field).map(|schema| &schema.type_);
+        let there = field_schema(schema, field);
+        there.is_none_or(|there| !preserves_unknown_fields(there) && Some(&there.type_) != wanted)
     });
     lacks.map(|field| {
         format!(
@@ -130,20 +131,20 @@ fn schema<'d>(found: &'d CustomResourceDefinition, version: &str) -> Option<&'d 
     version.schema.as_ref()?.open_api_v3_schema.as_ref()
 }
 
-fn schema_of_own(own: &CustomResourceDefinition) -> Option<&JSONSchemaProps> {
+fn first_version_schema(own: &CustomResourceDefinition) -> Option<&JSONSchemaProps> {
     schema(own, &own.spec.versions.first()?.name)
 }
 
-fn at<'s>(schema: &'s JSONSchemaProps, path: &str) -> Option<&'s JSONSchemaProps> {
+fn field_schema<'s>(schema: &'s JSONSchemaProps, path: &str) -> Option<&'s JSONSchemaProps> {
     path.split('.').try_fold(schema, |schema, name| {
-        if keeps_all(schema) {
+        if preserves_unknown_fields(schema) {
             return Some(schema);
         }
         schema.properties.as_ref()?.get(name)
     })
 }
 
-fn keeps_all(schema: &JSONSchemaProps) -> bool {
+fn preserves_unknown_fields(schema: &JSONSchemaProps) -> bool {
     schema.x_kubernetes_preserve_unknown_fields == Some(true)
 }
 
@@ -152,13 +153,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn our_own_crds_have_all_fields_and_a_changed_one_is_named_with_the_field() {
-        for own in crds(Group::OpenShift) {
+    fn incompatibility_names_the_missing_field() {
+        for own in crds(ApiGroup::OpenShift) {
             for (name, fields) in written_fields() {
                 if own.name_any() != name {
                     continue;
                 }
-                assert_eq!(problem_of(&own, fields), None);
+                assert_eq!(find_incompatibility(&own, fields), None);
                 for field in fields {
                     let mut changed = own.clone();
                     let (parent, last) = field.rsplit_once('.').unwrap();
@@ -172,18 +173,18 @@ mod tests {
                         schema = schema.properties.as_mut().unwrap().get_mut(name).unwrap();
                     }
                     schema.properties.as_mut().unwrap().remove(last);
-                    let problem = problem_of(&changed, fields).unwrap();
+                    let problem = find_incompatibility(&changed, fields).unwrap();
                     assert!(problem.contains(field), "{problem}");
                     // A schema that preserves unknown fields is compatible.
                     let mut open = changed;
                     let schema = open.spec.versions[0].schema.as_mut().unwrap();
                     let schema = schema.open_api_v3_schema.as_mut().unwrap();
                     schema.x_kubernetes_preserve_unknown_fields = Some(true);
-                    assert_eq!(problem_of(&open, fields), None);
+                    assert_eq!(find_incompatibility(&open, fields), None);
                 }
                 let mut renamed = own.clone();
                 renamed.spec.versions[0].name = "v2".into();
-                let problem = problem_of(&renamed, fields).unwrap();
+                let problem = find_incompatibility(&renamed, fields).unwrap();
                 assert!(
                     problem.contains("does not serve version v1alpha1"),
                     "{problem}"

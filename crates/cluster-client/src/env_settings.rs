@@ -6,13 +6,13 @@ use secrecy::{ExposeSecret, SecretString};
 /// An invalid client setting, with a correction in its message.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub struct WrongSetting(String);
+pub struct InvalidClientConfig(String);
 
-pub(crate) fn checked(mut config: Config) -> Result<Config, WrongSetting> {
+pub(crate) fn validate_config(mut config: Config) -> Result<Config, InvalidClientConfig> {
     let url = &config.cluster_url;
     if !matches!(url.scheme_str(), Some("http" | "https")) {
         let address = url.authority().map_or("ADDRESS:6443", |all| all.as_str());
-        return Err(WrongSetting(format!(
+        return Err(InvalidClientConfig(format!(
             "invalid API server URL {url:?}: use https://{address}"
         )));
     }
@@ -20,7 +20,7 @@ pub(crate) fn checked(mut config: Config) -> Result<Config, WrongSetting> {
         // Pasted tokens often end with a newline.
         let token = token.expose_secret().trim();
         if !token.chars().all(|char| char.is_ascii_graphic()) {
-            return Err(WrongSetting(
+            return Err(InvalidClientConfig(
                 "the bearer token contains a line break or other invalid character; make \
                  sure it was pasted as a single line"
                     .into(),
@@ -42,14 +42,17 @@ mod tests {
     }
 
     #[test]
-    fn a_mistyped_server_or_token_is_named_and_a_secret_is_not_shown() {
+    fn invalid_config_is_reported_without_the_token() {
         for (server, token, expected) in [
             ("10.0.0.1:6443", "a", "use https://10.0.0.1:6443"),
             ("htps://10.0.0.1", "a", "use https://10.0.0.1"),
             ("https://10.0.0.1", "gehe\nim", "as a single line"),
             ("https://10.0.0.1", "gehe\u{2026}", "as a single line"),
         ] {
-            let problem = checked(config(server, token)).err().unwrap().to_string();
+            let problem = validate_config(config(server, token))
+                .err()
+                .unwrap()
+                .to_string();
             assert!(
                 problem.contains(expected) && !problem.contains("gehe"),
                 "{problem}"
@@ -58,8 +61,8 @@ mod tests {
     }
 
     #[test]
-    fn a_token_can_have_the_end_of_its_line() {
-        let checked = checked(config("https://10.0.0.1", "a.b.c\r\n")).unwrap();
+    fn trailing_newline_in_token_is_trimmed() {
+        let checked = validate_config(config("https://10.0.0.1", "a.b.c\r\n")).unwrap();
         assert_eq!(checked.auth_info.token.unwrap().expose_secret(), "a.b.c");
     }
 }

@@ -39,7 +39,7 @@ fn with_causes(error: &dyn std::error::Error) -> String {
 }
 
 /// Runs a request with a shorter timeout than the client's.
-pub(crate) async fn answer_within<T>(
+pub(crate) async fn with_timeout<T>(
     limit: Duration,
     request: impl Future<Output = Result<T, kube::Error>>,
 ) -> Result<T, kube::Error> {
@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_api_server_that_cannot_be_reached_is_reported_with_the_reason() {
+    async fn connection_error_includes_cause() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}/", listener.local_addr().unwrap());
         drop(listener);

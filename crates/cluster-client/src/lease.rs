@@ -1,8 +1,8 @@
 //! Elects the active operator replica with a Lease. A replica that cannot renew the Lease stops
 //! before another can take it.
 
-use crate::error::{answer_within, api_error_message};
-use cluster_api::api_group::Group;
+use crate::error::{api_error_message, with_timeout};
+use cluster_api::api_group::ApiGroup;
 use cluster_api::resources::Backup;
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease as LeaseObject;
@@ -16,20 +16,20 @@ const NAME: &str = "etcd-lifeboat-operator";
 /// Another replica can take the lease after this long without a renewal.
 const LEASE_DURATION: Duration = Duration::from_secs(15);
 /// The holder stops writing after this long without a renewal.
-const HOLDER_STOPS_AFTER: Duration = Duration::from_secs(10);
+const RENEW_DEADLINE: Duration = Duration::from_secs(10);
 /// Time allowed for in-flight requests to arrive before the lease is released.
-const LAST_REQUEST_ARRIVES_WITHIN: Duration = Duration::from_secs(1);
+const RELEASE_GRACE_PERIOD: Duration = Duration::from_secs(1);
 /// The holder identity of a released lease.
 const NO_HOLDER: &str = "";
 const RENEW_INTERVAL: Duration = Duration::from_secs(3);
 /// Annotation with the holder's active API group. Versions that support only one group omit it.
-const GROUP: &str = "lifeboat.etcd.io/backup-api-group";
+const GROUP_ANNOTATION: &str = "lifeboat.etcd.io/backup-api-group";
 
 /// The lease that allows this replica to write.
 pub struct Lease {
     leases: Api<LeaseObject>,
     identity: String,
-    group: Group,
+    group: ApiGroup,
     /// When the last successful renewal began. `None` after the release.
     renewed: Mutex<Option<Instant>>,
 }
@@ -52,14 +52,19 @@ fn lease_action(holder: Option<&str>, identity: &str, unchanged_for: Duration) -
 
 impl Lease {
     /// Waits until the lease is acquired.
-    pub async fn acquire(client: &Client, namespace: &str, identity: &str, group: Group) -> Lease {
+    pub async fn acquire(
+        client: &Client,
+        namespace: &str,
+        identity: &str,
+        group: ApiGroup,
+    ) -> Lease {
         let leases: Api<LeaseObject> = Api::namespaced(client.clone(), namespace);
         // Clocks differ between machines, so measure locally how long the lease has been unchanged.
         let mut last_seen: Option<(String, Instant)> = None;
         loop {
             let before = Instant::now();
-            let taking = try_take(&leases, identity, group, &mut last_seen);
-            match answer_within(RENEW_INTERVAL, taking).await {
+            let taking = try_acquire(&leases, identity, group, &mut last_seen);
+            match with_timeout(RENEW_INTERVAL, taking).await {
                 Ok(Some(_)) => {
                     return Lease {
                         leases,
@@ -81,7 +86,7 @@ impl Lease {
     #[must_use]
     pub fn is_held(&self) -> bool {
         let renewed = self.renewed.lock().ok().and_then(|at| *at);
-        renewed.is_some_and(|at| at.elapsed() < HOLDER_STOPS_AFTER)
+        renewed.is_some_and(|at| at.elapsed() < RENEW_DEADLINE)
     }
 
     /// Renews the lease until that fails for too long. Returns the reason.
@@ -101,7 +106,7 @@ impl Lease {
                     return Ok(true);
                 }
                 last_written =
-                    try_take(&self.leases, &self.identity, self.group, &mut last_seen).await?;
+                    try_acquire(&self.leases, &self.identity, self.group, &mut last_seen).await?;
                 Ok::<_, kube::Error>(last_written.is_some())
             };
             let problem = match tokio::time::timeout(RENEW_INTERVAL, renewal).await {
@@ -118,7 +123,7 @@ impl Lease {
             if !self.is_held() {
                 return format!(
                     "renewal failed for {}s: {problem}",
-                    HOLDER_STOPS_AFTER.as_secs()
+                    RENEW_DEADLINE.as_secs()
                 );
             }
             tracing::warn!("cannot renew the lease: {problem}");
@@ -133,7 +138,7 @@ impl Lease {
         if let Ok(mut renewed) = self.renewed.lock() {
             *renewed = None;
         }
-        tokio::time::sleep(LAST_REQUEST_ARRIVES_WITHIN).await;
+        tokio::time::sleep(RELEASE_GRACE_PERIOD).await;
         let release = async {
             let found = self.leases.get_opt(NAME).await?;
             let is_own = |lease: &LeaseObject| {
@@ -187,17 +192,20 @@ pub(crate) async fn renewed_by_holder_at(
 }
 
 /// Returns the API group that the active operator uses for `Backup`s.
-pub async fn group(client: &Client, namespace: &str) -> Result<Option<String>, kube::Error> {
+pub async fn read_active_group(
+    client: &Client,
+    namespace: &str,
+) -> Result<Option<String>, kube::Error> {
     let leases: Api<LeaseObject> = Api::namespaced(client.clone(), namespace);
     let lease = leases.get_opt(NAME).await?;
-    Ok(lease.and_then(|lease| lease.metadata.annotations?.remove(GROUP)))
+    Ok(lease.and_then(|lease| lease.metadata.annotations?.remove(GROUP_ANNOTATION)))
 }
 
 /// Takes or renews the lease if possible, and returns it.
-async fn try_take(
+async fn try_acquire(
     leases: &Api<LeaseObject>,
     identity: &str,
-    group: Group,
+    group: ApiGroup,
     last_seen: &mut Option<(String, Instant)>,
 ) -> Result<Option<LeaseObject>, kube::Error> {
     let Some(found) = leases.get_opt(NAME).await? else {
@@ -227,7 +235,7 @@ async fn try_take(
 async fn write(
     leases: &Api<LeaseObject>,
     holder: &str,
-    group: Group,
+    group: ApiGroup,
     before: Option<LeaseObject>,
 ) -> Result<Option<LeaseObject>, kube::Error> {
     let now = Timestamp::now()
@@ -244,7 +252,7 @@ async fn write(
         "metadata": {
             "name": NAME,
             "resourceVersion": version,
-            "annotations": {GROUP: Backup::group(&group)},
+            "annotations": {GROUP_ANNOTATION: Backup::group(&group)},
         },
         "spec": {
             "holderIdentity": holder,
@@ -272,7 +280,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lease_is_taken_when_it_is_free_and_not_before() {
+    fn lease_is_taken_only_when_free_ours_or_expired() {
         let short = Duration::from_secs(1);
         let long = Duration::from_secs(16);
         for (holder, unchanged_for, expected) in [
@@ -289,6 +297,6 @@ mod tests {
             );
         }
         // The holder stops before another replica can take the lease.
-        assert!(HOLDER_STOPS_AFTER + RENEW_INTERVAL < LEASE_DURATION);
+        assert!(RENEW_DEADLINE + RENEW_INTERVAL < LEASE_DURATION);
     }
 }

@@ -5,19 +5,19 @@
 //! alone does not prove ownership. A CRD that we created can also block the update, because the API
 //! server rejects a spec that lacks a stored version.
 
-use crate::names::{FIELD_MANAGER, MANAGED_BY, MOVE_MANAGER, US};
-use cluster_api::api_group::Group;
+use crate::names::{FIELD_MANAGER, MANAGED_BY, MANAGED_BY_VALUE, MOVE_MANAGER};
+use cluster_api::api_group::ApiGroup;
 use cluster_api::resources::{Backup, EtcdBackup};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::api::{Api, ObjectMeta};
 use kube::{Client, ResourceExt};
 
-const OPENSHIFT_UPDATER: &str = "cluster-version-operator";
+const CVO_FIELD_MANAGER: &str = "cluster-version-operator";
 /// Earlier versions of `move-resources` sent no name, which the API server records as `unknown`.
 const OUR_MANAGERS: [&str; 3] = [FIELD_MANAGER, MOVE_MANAGER, "unknown"];
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Ownership {
+pub enum CrdOwnership {
     /// The CRD has our label, and only we have written its spec.
     Ours,
     /// The CRD has our label, but this field manager owns part of its spec.
@@ -26,11 +26,14 @@ pub enum Ownership {
     Foreign,
 }
 
-impl Ownership {
-    pub fn of(crd: &ObjectMeta) -> Self {
+impl CrdOwnership {
+    pub fn from_metadata(crd: &ObjectMeta) -> Self {
         let label = crd.labels.as_ref().and_then(|all| all.get(MANAGED_BY));
-        if !matches!(label.map(String::as_str), Some(US | MOVE_MANAGER)) {
-            return Ownership::Foreign;
+        if !matches!(
+            label.map(String::as_str),
+            Some(MANAGED_BY_VALUE | MOVE_MANAGER)
+        ) {
+            return CrdOwnership::Foreign;
         }
         let entries = crd.managed_fields.iter().flatten();
         let others = entries
@@ -42,34 +45,36 @@ impl Ownership {
             .filter(|manager| !OUR_MANAGERS.contains(manager));
         // If there are several managers, report OpenShift's updater.
         others
-            .max_by_key(|manager| *manager == OPENSHIFT_UPDATER)
-            .map_or(Ownership::Ours, |manager| Ownership::Shared(manager.into()))
+            .max_by_key(|manager| *manager == CVO_FIELD_MANAGER)
+            .map_or(CrdOwnership::Ours, |manager| {
+                CrdOwnership::Shared(manager.into())
+            })
     }
 
     /// Returns whether we created the CRD and OpenShift has not adopted it since.
     pub fn is_leftover(&self) -> bool {
         match self {
-            Ownership::Ours => true,
-            Ownership::Shared(manager) => manager != OPENSHIFT_UPDATER,
-            Ownership::Foreign => false,
+            CrdOwnership::Ours => true,
+            CrdOwnership::Shared(manager) => manager != CVO_FIELD_MANAGER,
+            CrdOwnership::Foreign => false,
         }
     }
 }
 
-pub fn crd_names(group: Group) -> [String; 2] {
+pub fn crd_names(group: ApiGroup) -> [String; 2] {
     [group.crd_name::<Backup>(), group.crd_name::<EtcdBackup>()]
 }
 
 /// Returns the names of our leftover CRDs in OpenShift's groups, or none if access is forbidden.
-pub(crate) async fn leftovers(client: &Client) -> Result<Vec<String>, kube::Error> {
+pub(crate) async fn leftover_crds(client: &Client) -> Result<Vec<String>, kube::Error> {
     let crds: Api<CustomResourceDefinition> = Api::all(client.clone());
     let mut names = Vec::new();
-    for name in crd_names(Group::OpenShift) {
+    for name in crd_names(ApiGroup::OpenShift) {
         let found = match crds.get_metadata_opt(&name).await {
             Err(kube::Error::Api(status)) if status.code == 403 => None,
             found => found?,
         };
-        let found = found.filter(|crd| Ownership::of(&crd.metadata).is_leftover());
+        let found = found.filter(|crd| CrdOwnership::from_metadata(&crd.metadata).is_leftover());
         names.extend(found.map(|crd| crd.name_any()));
     }
     Ok(names)
@@ -77,7 +82,7 @@ pub(crate) async fn leftovers(client: &Client) -> Result<Vec<String>, kube::Erro
 
 /// Returns a warning if one of our CRDs can block an OpenShift upgrade.
 pub(crate) async fn upgrade_warning(client: &Client) -> Result<Option<String>, kube::Error> {
-    let names = leftovers(client).await?;
+    let names = leftover_crds(client).await?;
     Ok((!names.is_empty()).then(|| {
         format!(
             "the following leftover CRDs can block an OpenShift upgrade: {}. Run `kubectl \
@@ -93,27 +98,51 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_crd_is_ours_only_with_our_label_and_without_another_manager_of_its_spec() {
-        let shared = |manager: &str| Ownership::Shared(manager.into());
+    fn ownership_requires_label_and_sole_spec_manager() {
+        let shared = |manager: &str| CrdOwnership::Shared(manager.into());
         for (label, manager, field, expected, is_leftover) in [
-            (US, "kube-apiserver", "f:status", Ownership::Ours, true),
-            (US, "kubectl-label", "f:metadata", Ownership::Ours, true),
-            (MOVE_MANAGER, "unknown", "f:spec", Ownership::Ours, true),
-            (US, "kubectl-edit", "f:spec", shared("kubectl-edit"), true),
             (
-                US,
-                OPENSHIFT_UPDATER,
+                MANAGED_BY_VALUE,
+                "kube-apiserver",
+                "f:status",
+                CrdOwnership::Ours,
+                true,
+            ),
+            (
+                MANAGED_BY_VALUE,
+                "kubectl-label",
+                "f:metadata",
+                CrdOwnership::Ours,
+                true,
+            ),
+            (MOVE_MANAGER, "unknown", "f:spec", CrdOwnership::Ours, true),
+            (
+                MANAGED_BY_VALUE,
+                "kubectl-edit",
                 "f:spec",
-                shared(OPENSHIFT_UPDATER),
+                shared("kubectl-edit"),
+                true,
+            ),
+            (
+                MANAGED_BY_VALUE,
+                CVO_FIELD_MANAGER,
+                "f:spec",
+                shared(CVO_FIELD_MANAGER),
                 false,
             ),
-            ("Helm", FIELD_MANAGER, "f:spec", Ownership::Foreign, false),
+            (
+                "Helm",
+                FIELD_MANAGER,
+                "f:spec",
+                CrdOwnership::Foreign,
+                false,
+            ),
         ] {
             let metadata = json!({"labels": {MANAGED_BY: label}, "managedFields": [
                 {"manager": FIELD_MANAGER, "fieldsV1": {"f:spec": {}}},
                 {"manager": manager, "fieldsV1": {field: {}}},
             ]});
-            let found = Ownership::of(&serde_json::from_value(metadata).unwrap());
+            let found = CrdOwnership::from_metadata(&serde_json::from_value(metadata).unwrap());
             assert_eq!((found.is_leftover(), found), (is_leftover, expected));
         }
     }

@@ -9,7 +9,7 @@ use serde_json::Value;
 use std::borrow::Cow;
 use std::fmt::Debug;
 
-const PROBLEM_CHARS: usize = 200;
+const MAX_PARSE_ERROR_CHARS: usize = 200;
 
 /// An API object, or the reason why it cannot be parsed.
 #[derive(Debug, Clone)]
@@ -24,9 +24,14 @@ impl<'de, K: DeserializeOwned + Resource> Deserialize<'de> for Lenient<K> {
         let object = match K::deserialize(&value) {
             Ok(object) => Ok(object),
             Err(_) => {
-                forget_unreadable_fields(&mut value);
-                K::deserialize(&value)
-                    .map_err(|error| error.to_string().chars().take(PROBLEM_CHARS).collect())
+                drop_invalid_managed_fields(&mut value);
+                K::deserialize(&value).map_err(|error| {
+                    error
+                        .to_string()
+                        .chars()
+                        .take(MAX_PARSE_ERROR_CHARS)
+                        .collect()
+                })
             }
         };
         let text = |field: &str| {
@@ -48,7 +53,7 @@ impl<'de, K: DeserializeOwned + Resource> Deserialize<'de> for Lenient<K> {
 }
 
 /// Removes unparsable `managedFields` entries, which any writer of the object can set.
-fn forget_unreadable_fields(value: &mut Value) {
+fn drop_invalid_managed_fields(value: &mut Value) {
     let managed = value.pointer_mut("/metadata/managedFields");
     if let Some(managed) = managed.and_then(Value::as_array_mut) {
         managed.retain(|entry| ManagedFieldsEntry::deserialize(entry).is_ok());
@@ -141,7 +146,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn one_object_that_can_not_be_read_does_not_hide_the_others() {
+    fn unreadable_object_does_not_fail_the_list() {
         let written = |manager: &str, time: &str| json!({"manager": manager, "operation": "Update", "apiVersion": "v1", "time": time});
         let list = json!({
             "metadata": {},

@@ -30,6 +30,6 @@ pub mod status;
 pub mod support_bundle;
 pub mod watch;
 
-pub use connect::{ConnectError, connect, with_time_limits};
-pub use env_settings::WrongSetting;
+pub use connect::{ConnectError, connect, with_request_timeout};
+pub use env_settings::InvalidClientConfig;
 pub use error::{ApiError, api_error_message};

@@ -17,7 +17,7 @@ pub const METRICS_VERB: &str = "get";
 
 /// The API server's decision about a bearer token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Access {
+pub enum MetricsAccess {
     Allowed,
     /// The token is valid, but its user lacks permission.
     Forbidden,
@@ -26,7 +26,7 @@ pub enum Access {
 }
 
 /// Asks the API server whether a bearer token may read the metrics.
-pub async fn review_access(client: &Client, token: &str) -> Result<Access, kube::Error> {
+pub async fn review_access(client: &Client, token: &str) -> Result<MetricsAccess, kube::Error> {
     let tokens: Api<TokenReview> = Api::all(client.clone());
     let asked = TokenReview {
         spec: TokenReviewSpec {
@@ -38,7 +38,7 @@ pub async fn review_access(client: &Client, token: &str) -> Result<Access, kube:
     let answer = tokens.create(&PostParams::default(), &asked).await?;
     let status = answer.status.unwrap_or_default();
     let Some(user) = status.user.filter(|_| status.authenticated == Some(true)) else {
-        return Ok(Access::Unauthorized);
+        return Ok(MetricsAccess::Unauthorized);
     };
     let rights: Api<SubjectAccessReview> = Api::all(client.clone());
     let asked = SubjectAccessReview {
@@ -57,7 +57,7 @@ pub async fn review_access(client: &Client, token: &str) -> Result<Access, kube:
     };
     let answer = rights.create(&PostParams::default(), &asked).await?;
     match answer.status.is_some_and(|status| status.allowed) {
-        true => Ok(Access::Allowed),
-        false => Ok(Access::Forbidden),
+        true => Ok(MetricsAccess::Allowed),
+        false => Ok(MetricsAccess::Forbidden),
     }
 }

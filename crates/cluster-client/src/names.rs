@@ -15,16 +15,18 @@ pub const FIELD_MANAGER: &str = "etcd-lifeboat-operator";
 /// created and that is not in use.
 pub const MOVE_MANAGER: &str = "etcd-lifeboat-move-resources";
 /// The ConfigMap with the operator's state.
-pub const CONFIG_MAP: &str = "etcd-lifeboat-default-backup";
-/// The key in [`CONFIG_MAP`] with the UID of the CRD in which `Backup/default` was last seen.
+pub const STATE_CONFIG_MAP: &str = "etcd-lifeboat-default-backup";
+/// The key in [`STATE_CONFIG_MAP`] with the UID of the CRD in which `Backup/default` was last seen.
 pub const DEFAULT_BACKUP_CRD_KEY: &str = "kindUid";
-pub const DAEMON_SET: &str = "backup-server-daemon-set";
+pub const SERVER_DAEMON_SET: &str = "backup-server-daemon-set";
 pub const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
 /// The value of [`MANAGED_BY`] on objects that the operator created.
-pub const US: &str = "etcd-lifeboat";
+pub const MANAGED_BY_VALUE: &str = "etcd-lifeboat";
 
 pub fn is_managed_by_us(labels: &BTreeMap<String, String>) -> bool {
-    labels.get(MANAGED_BY).is_some_and(|manager| manager == US)
+    labels
+        .get(MANAGED_BY)
+        .is_some_and(|manager| manager == MANAGED_BY_VALUE)
 }
 
 /// Namespace of etcd's static pods, which may have a backup server sidecar.
@@ -42,7 +44,7 @@ pub const SERVER_APP: &str = "etcd-auto-backup";
 pub const VOLUME_APP: &str = "etcd-backup-volume";
 pub const VOLUME_CONTAINER: &str = "etcd-backup-volume";
 /// The name of the backup volume in a pod.
-pub const VOLUME: &str = "volume";
+pub const BACKUP_VOLUME: &str = "volume";
 pub const VOLUME_MOUNT: &str = "/volume";
 /// The field manager with which volume pods write `NodeBackup`s.
 pub const VOLUME_MANAGER: &str = "etcd-lifeboat-volume";
@@ -62,42 +64,42 @@ pub const NODE_ANNOTATION: &str = "lifeboat.etcd.io/node";
 pub const OPERATOR_ACCOUNT: &str = "etcd-lifeboat-operator";
 /// Name suffix for objects outside a dedicated namespace on OpenShift, where an earlier
 /// installation may be using the plain names.
-pub const OWN_NAMESPACE: &str = "-own-namespace";
+pub const OWN_NAMESPACE_SUFFIX: &str = "-own-namespace";
 /// Service account of backup servers and backup Jobs.
 pub const AGENT_ACCOUNT: &str = "etcd-lifeboat-agent";
 pub const SIDECAR_ACCOUNT: &str = "etcd-lifeboat-sidecar";
 /// Service account of `request-backup`.
 pub const REQUEST_ACCOUNT: &str = "etcd-lifeboat-request";
 /// The backup directory on a node.
-pub const REPOSITORY: &str = "/var/lib/etcd-auto-backup";
+pub const HOST_BACKUP_DIR: &str = "/var/lib/etcd-auto-backup";
 
 /// Maximum length of a label value and of a Job name.
-pub const LABEL_CHARS: usize = 63;
+pub const MAX_LABEL_CHARS: usize = 63;
 /// Maximum length of a CronJob name, which leaves room for the suffix of its Jobs.
-pub const CRON_JOB_CHARS: usize = 52;
+pub const MAX_CRON_JOB_NAME_CHARS: usize = 52;
 const HASH_CHARS: usize = 8;
 
 /// Truncates a long name and appends a hash, so that distinct names stay distinct.
 #[must_use]
-pub fn shortened(name: &str, chars: usize) -> String {
+pub fn shorten_name(name: &str, chars: usize) -> String {
     if name.len() <= chars {
         return name.into();
     }
-    hashed(name, name, chars)
+    with_hash_suffix(name, name, chars)
 }
 
 /// Builds a name without dots. If `name` had any, a hash keeps `a.b` and `a-b` distinct.
-pub fn without_dots(prefix: &str, name: &str, chars: usize) -> String {
+pub fn dotless_name(prefix: &str, name: &str, chars: usize) -> String {
     let plain = format!("{prefix}-{}", name.replace('.', "-"));
     if name.contains('.') {
-        hashed(&plain, name, chars)
+        with_hash_suffix(&plain, name, chars)
     } else {
-        shortened(&plain, chars)
+        shorten_name(&plain, chars)
     }
 }
 
 /// Returns a prefix of `name` followed by a hash of `whole`.
-fn hashed(name: &str, whole: &str, chars: usize) -> String {
+fn with_hash_suffix(name: &str, whole: &str, chars: usize) -> String {
     let mut hash = String::new();
     for byte in digest(&SHA256, whole.as_bytes())
         .as_ref()
@@ -123,7 +125,7 @@ pub fn default_namespace(openshift: bool) -> &'static str {
 }
 
 /// A node with an etcd member has at least one of these labels.
-pub const ROLES: [&str; 4] = [
+pub const CONTROL_PLANE_ROLE_LABELS: [&str; 4] = [
     "node-role.kubernetes.io/control-plane",
     "node-role.kubernetes.io/master",
     "node-role.kubernetes.io/etcd",
@@ -133,8 +135,8 @@ pub const ROLES: [&str; 4] = [
 
 pub fn volume_set_name(node: &str) -> String {
     /// Leaves room for the suffix of pod names.
-    const NAME_CHARS: usize = 50;
-    without_dots(VOLUME_APP, node, NAME_CHARS)
+    const MAX_SET_NAME_CHARS: usize = 50;
+    dotless_name(VOLUME_APP, node, MAX_SET_NAME_CHARS)
 }
 
 #[cfg(test)]
@@ -142,14 +144,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_names_stay_apart_and_fit() {
+    fn shortened_names_fit_and_stay_distinct() {
         let long = "a".repeat(100);
         let other = format!("{}b", "a".repeat(99));
-        let short = shortened(&long, LABEL_CHARS);
-        assert_eq!(short.len(), LABEL_CHARS);
-        assert_ne!(short, shortened(&other, LABEL_CHARS));
-        assert_eq!(shortened("weekly", LABEL_CHARS), "weekly");
+        let short = shorten_name(&long, MAX_LABEL_CHARS);
+        assert_eq!(short.len(), MAX_LABEL_CHARS);
+        assert_ne!(short, shorten_name(&other, MAX_LABEL_CHARS));
+        assert_eq!(shorten_name("weekly", MAX_LABEL_CHARS), "weekly");
         let dotted = format!("{}.{}", "a".repeat(53), "b".repeat(40));
-        assert!(!shortened(&dotted, LABEL_CHARS).contains(".-"));
+        assert!(!shorten_name(&dotted, MAX_LABEL_CHARS).contains(".-"));
     }
 }

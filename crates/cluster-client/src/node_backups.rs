@@ -11,7 +11,7 @@ use kube::api::{Api, ListParams};
 pub fn estimate_newest_seen_at(report: &NodeBackup, now: Timestamp) -> Option<Timestamp> {
     let status = report.status.as_ref()?;
     let newest = status.last_verified.as_ref()?;
-    let written = written_by_node(report).unwrap_or(now).min(now);
+    let written = last_server_write_time(report).unwrap_or(now).min(now);
     let Ok(finished) = newest.finished_at.parse::<Timestamp>() else {
         return Some(written);
     };
@@ -32,12 +32,12 @@ pub fn creation_time(metadata: &kube::api::ObjectMeta) -> Timestamp {
 }
 
 /// Returns when the backup server last wrote its `NodeBackup`, by the API server's clock.
-pub fn written_by_node(report: &NodeBackup) -> Option<Timestamp> {
-    written_by(report, SERVER_MANAGER)
+pub fn last_server_write_time(report: &NodeBackup) -> Option<Timestamp> {
+    last_write_time(report, SERVER_MANAGER)
 }
 
 /// Returns when a field manager last wrote a `NodeBackup`, by the API server's clock.
-pub fn written_by(report: &NodeBackup, name: &str) -> Option<Timestamp> {
+pub fn last_write_time(report: &NodeBackup, name: &str) -> Option<Timestamp> {
     let managers = report.metadata.managed_fields.iter().flatten();
     managers
         .filter(|manager| manager.manager.as_deref() == Some(name))
@@ -61,7 +61,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn what_somebody_else_writes_on_a_node_backup_makes_no_backup_new() {
+    fn writes_by_other_managers_do_not_refresh_backup() {
         let written = |manager: &str, time: &str| json!({"manager": manager, "operation": "Update", "apiVersion": "v1", "time": time});
         let report: NodeBackup = serde_json::from_value(json!({
             "apiVersion": "lifeboat.etcd.io/v1alpha1",

@@ -3,27 +3,27 @@
 //! The layout is derived from the API server. A probe pod would need the same privileges, and could
 //! not start on the nodes that matter.
 
-use crate::names::REPOSITORY;
+use crate::names::HOST_BACKUP_DIR;
 use kube::ResourceExt;
 use kube::core::PartialObjectMeta;
 pub use platform::NodeLayout;
-use platform::{Mount, Owner};
+use platform::{EtcdFileOwner, HostMount};
 
 /// Node label that overrides the cluster's layout.
-pub const LABEL: &str = "lifeboat.etcd.io/node-layout";
+pub const NODE_LAYOUT_LABEL: &str = "lifeboat.etcd.io/node-layout";
 
 /// Returns the layout in a node's label, if it is valid.
-pub fn from_label<K>(node: &PartialObjectMeta<K>) -> Option<NodeLayout>
+pub fn layout_from_label<K>(node: &PartialObjectMeta<K>) -> Option<NodeLayout>
 where
     PartialObjectMeta<K>: ResourceExt,
 {
-    let name = node.labels().get(LABEL)?;
+    let name = node.labels().get(NODE_LAYOUT_LABEL)?;
     NodeLayout::parse(name).ok()
 }
 
 /// The host files that a pod can read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Access {
+pub struct HostAccess {
     pub layout: NodeLayout,
     /// Whether the layout comes from a node label.
     pub is_labelled: bool,
@@ -32,23 +32,23 @@ pub struct Access {
     pub reads_all: bool,
 }
 
-impl Access {
+impl HostAccess {
     /// Creates the access for a layout. `etcd_has_a_user` says whether etcd's files belong to a
     /// non-root user, and only applies if the layout does not determine that.
     pub fn new(layout: NodeLayout, is_labelled: bool, etcd_has_a_user: bool) -> Self {
-        Access {
+        HostAccess {
             layout,
             is_labelled,
             reads_all: match layout.owner() {
-                Owner::Root => false,
-                Owner::Other => true,
-                Owner::ByConfiguration => etcd_has_a_user,
+                EtcdFileOwner::Root => false,
+                EtcdFileOwner::Other => true,
+                EtcdFileOwner::ByConfiguration => etcd_has_a_user,
             },
         }
     }
 
     /// Returns the host paths to mount read-only.
-    pub fn mounts(self) -> impl Iterator<Item = &'static Mount> {
+    pub fn mounts(self) -> impl Iterator<Item = &'static HostMount> {
         self.layout.mounts().iter()
     }
 }
@@ -59,9 +59,9 @@ impl Access {
 pub struct InvalidDirectory(String);
 
 /// Validates an additional host directory given on the command line.
-pub fn node_directory(path: &str) -> Result<String, InvalidDirectory> {
+pub fn parse_node_directory(path: &str) -> Result<String, InvalidDirectory> {
     const MAX_BYTES: usize = 200;
-    const NOT_FILES: [&str; 3] = ["/proc", "/sys", "/dev"];
+    const PSEUDO_FILESYSTEMS: [&str; 3] = ["/proc", "/sys", "/dev"];
     let refused = |why: &str| Err(InvalidDirectory(format!("cannot mount {path:?}: {why}")));
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-".contains(c);
     let Some(parts) = path.strip_prefix('/').filter(|_| path.len() <= MAX_BYTES) else {
@@ -76,7 +76,11 @@ pub fn node_directory(path: &str) -> Result<String, InvalidDirectory> {
         return refused("the path must not be \"/\" or contain empty, \".\" or \"..\" components");
     }
     let is_in = |dir: &&str| path == *dir || path.starts_with(&format!("{dir}/"));
-    if NOT_FILES.iter().chain(&[REPOSITORY]).any(is_in) {
+    if PSEUDO_FILESYSTEMS
+        .iter()
+        .chain(&[HOST_BACKUP_DIR])
+        .any(is_in)
+    {
         return refused("the path is reserved for the system or for backups");
     }
     Ok(path.into())
@@ -87,8 +91,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_directories_below_the_root_can_be_mounted() {
-        assert_eq!(node_directory("/etc/audit"), Ok("/etc/audit".into()));
+    fn rejects_invalid_node_directories() {
+        assert_eq!(parse_node_directory("/etc/audit"), Ok("/etc/audit".into()));
         for path in [
             "/",
             "",
@@ -106,7 +110,7 @@ mod tests {
             "/a\"]",
             &"/a".repeat(101),
         ] {
-            assert!(node_directory(path).is_err(), "{path}");
+            assert!(parse_node_directory(path).is_err(), "{path}");
         }
     }
 }

@@ -5,7 +5,7 @@
 //! and `etcd-lifeboat`, which could be any user's project. The latter only counts if an
 //! administrator has granted its operator cluster-wide permissions.
 
-use crate::names::{OPERATOR_ACCOUNT, OPERATOR_APP, OWN_NAMESPACE, default_namespace};
+use crate::names::{OPERATOR_ACCOUNT, OPERATOR_APP, OWN_NAMESPACE_SUFFIX, default_namespace};
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::rbac::v1::ClusterRoleBinding;
@@ -14,7 +14,7 @@ use kube::api::Api;
 use kube::core::PartialObjectMeta;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Home {
+pub(crate) struct OperatorNamespaces {
     /// The namespace of the active operator.
     pub(crate) namespace: &'static str,
     /// The namespace of a second, standby operator.
@@ -22,8 +22,11 @@ pub(crate) struct Home {
 }
 
 /// Finds the installed operators. If there are two, the older is active until it is uninstalled.
-pub(crate) async fn read(client: &Client, openshift: bool) -> Result<Home, kube::Error> {
-    let alone = |namespace| Home {
+pub(crate) async fn read(
+    client: &Client,
+    openshift: bool,
+) -> Result<OperatorNamespaces, kube::Error> {
+    let alone = |namespace| OperatorNamespaces {
         namespace,
         waiting: None,
     };
@@ -32,16 +35,19 @@ pub(crate) async fn read(client: &Client, openshift: bool) -> Result<Home, kube:
         return Ok(alone(own));
     }
     let bindings: Api<ClusterRoleBinding> = Api::all(client.clone());
-    let name = format!("{OPERATOR_ACCOUNT}{OWN_NAMESPACE}");
-    if none_if_hidden(bindings.get_metadata_opt(&name).await)?.is_none() {
+    let name = format!("{OPERATOR_ACCOUNT}{OWN_NAMESPACE_SUFFIX}");
+    if none_if_forbidden(bindings.get_metadata_opt(&name).await)?.is_none() {
         return Ok(alone(openshifts));
     }
     let installed = async |namespace| {
         let all: Api<Deployment> = Api::namespaced(client.clone(), namespace);
-        let found = none_if_hidden(all.get_metadata_opt(OPERATOR_APP).await)?;
+        let found = none_if_forbidden(all.get_metadata_opt(OPERATOR_APP).await)?;
         Ok::<_, kube::Error>(found.and_then(installed_at))
     };
-    Ok(choose(installed(openshifts).await?, installed(own).await?))
+    Ok(choose_active(
+        installed(openshifts).await?,
+        installed(own).await?,
+    ))
 }
 
 fn installed_at(deployment: PartialObjectMeta<Deployment>) -> Option<Timestamp> {
@@ -49,14 +55,17 @@ fn installed_at(deployment: PartialObjectMeta<Deployment>) -> Option<Timestamp> 
 }
 
 /// Maps a 403 response to `None`.
-fn none_if_hidden<T>(read: Result<Option<T>, kube::Error>) -> Result<Option<T>, kube::Error> {
+fn none_if_forbidden<T>(read: Result<Option<T>, kube::Error>) -> Result<Option<T>, kube::Error> {
     match read {
         Err(kube::Error::Api(status)) if status.code == 403 => Ok(None),
         read => read,
     }
 }
 
-fn choose(in_openshifts: Option<Timestamp>, in_own: Option<Timestamp>) -> Home {
+fn choose_active(
+    in_openshifts: Option<Timestamp>,
+    in_own: Option<Timestamp>,
+) -> OperatorNamespaces {
     let (own, openshifts) = (default_namespace(false), default_namespace(true));
     let is_earlier = match (in_openshifts, in_own) {
         (Some(one), Some(other)) => one <= other,
@@ -68,7 +77,7 @@ fn choose(in_openshifts: Option<Timestamp>, in_own: Option<Timestamp>) -> Home {
         (own, openshifts)
     };
     let both = in_openshifts.is_some() && in_own.is_some();
-    Home {
+    OperatorNamespaces {
         namespace,
         waiting: both.then_some(other),
     }
@@ -81,7 +90,7 @@ pub fn must_wait(own: &str, working: &str) -> bool {
 }
 
 /// Returns the message for two installations, which the standby operator logs and `status` prints.
-pub fn second_operator(working: &str, waiting: &str) -> String {
+pub fn second_operator_message(working: &str, waiting: &str) -> String {
     format!(
         "the operator is installed in two namespaces, {working} and {waiting}. The instance in \
          {waiting} will remain on standby until the active instance in {working} is uninstalled"
@@ -93,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_two_operators_the_earlier_one_works_and_the_other_one_waits() {
+    fn older_installation_is_active() {
         let at = |second| Timestamp::from_second(second).ok();
         for (in_openshifts, in_own, namespace, waiting) in [
             (at(1), at(2), "openshift-etcd", Some("etcd-lifeboat")),
@@ -103,8 +112,8 @@ mod tests {
             (None, at(1), "etcd-lifeboat", None),
             (None, None, "etcd-lifeboat", None),
         ] {
-            let home = Home { namespace, waiting };
-            assert_eq!(choose(in_openshifts, in_own), home);
+            let home = OperatorNamespaces { namespace, waiting };
+            assert_eq!(choose_active(in_openshifts, in_own), home);
         }
     }
 }

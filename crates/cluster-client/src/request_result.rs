@@ -1,7 +1,7 @@
 //! Defines the result of a backup request.
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum RequestResult {
+pub enum BackupRequestResult {
     /// A backup was taken and verified.
     Completed {
         /// Name of the `EtcdBackup`, or of the last Job.

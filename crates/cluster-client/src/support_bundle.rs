@@ -8,7 +8,7 @@ use crate::names::{
 };
 use crate::node_layout;
 use crate::status::overview;
-use cluster_api::api_group::Group;
+use cluster_api::api_group::ApiGroup;
 use cluster_api::resources;
 use disk::durable_file;
 use jiff::Timestamp;
@@ -21,10 +21,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-const ANSWER_WITHIN: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Only the tail of each log is collected.
-const LOG_LINES: i64 = 5000;
-const LOG_BYTES: i64 = 4 << 20;
+const MAX_LOG_LINES: i64 = 5000;
+const MAX_LOG_BYTES: i64 = 4 << 20;
 
 /// A resource type to collect.
 struct ResourceType {
@@ -62,10 +62,10 @@ const fn in_namespace(
 }
 
 /// Returns the backup resource types in the API group that the cluster uses.
-const fn backups(group: Group) -> [ResourceType; 2] {
+const fn backup_resource_types(group: ApiGroup) -> [ResourceType; 2] {
     let (backups, requests) = match group {
-        Group::Lifeboat => (Group::OWN, Group::OWN),
-        Group::OpenShift => ("config.openshift.io", "operator.openshift.io"),
+        ApiGroup::Lifeboat => (ApiGroup::OWN, ApiGroup::OWN),
+        ApiGroup::OpenShift => ("config.openshift.io", "operator.openshift.io"),
     };
     [
         cluster_wide(backups, "v1alpha1", "Backup"),
@@ -73,7 +73,7 @@ const fn backups(group: Group) -> [ResourceType; 2] {
     ]
 }
 
-const OBJECTS: [ResourceType; 15] = [
+const RESOURCE_TYPES: [ResourceType; 15] = [
     cluster_wide("lifeboat.etcd.io", "v1alpha1", "NodeBackup"),
     cluster_wide("storage.k8s.io", "v1", "StorageClass"),
     cluster_wide("", "v1", "Node"),
@@ -106,13 +106,13 @@ pub enum BundleError {
 /// An item that could not be collected.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot {action}: {cause}")]
-pub struct Problem {
+pub struct CollectionError {
     action: String,
-    cause: Cause,
+    cause: CollectionErrorCause,
 }
 
 #[derive(Debug, thiserror::Error)]
-enum Cause {
+enum CollectionErrorCause {
     #[error("{}", api_error_message(.0))]
     Api(Box<kube::Error>),
     #[error("the API server is not responding")]
@@ -121,20 +121,20 @@ enum Cause {
     NodeTimeout,
 }
 
-impl From<kube::Error> for Cause {
+impl From<kube::Error> for CollectionErrorCause {
     fn from(error: kube::Error) -> Self {
-        Cause::Api(Box::new(error))
+        CollectionErrorCause::Api(Box::new(error))
     }
 }
 
-pub struct Bundle {
+pub struct SupportBundle {
     pub path: PathBuf,
-    pub problems: Vec<Problem>,
+    pub problems: Vec<CollectionError>,
     /// The number of files collected.
     pub files: usize,
 }
 
-impl Bundle {
+impl SupportBundle {
     /// Collects a bundle into a new directory in `parent`.
     pub async fn create(
         client: &Client,
@@ -145,7 +145,7 @@ impl Bundle {
         if let Err(source) = durable_file::create_dir(&path) {
             return Err(BundleError::CreateDir { path, source });
         }
-        let mut bundle = Bundle {
+        let mut bundle = SupportBundle {
             path,
             problems: Vec::new(),
             files: 0,
@@ -166,9 +166,13 @@ impl Bundle {
         Ok(())
     }
 
-    fn cannot(&mut self, action: impl Into<String>, cause: impl Into<Cause>) {
+    fn record_problem(
+        &mut self,
+        action: impl Into<String>,
+        cause: impl Into<CollectionErrorCause>,
+    ) {
         let (action, cause) = (action.into(), cause.into());
-        self.problems.push(Problem { action, cause });
+        self.problems.push(CollectionError { action, cause });
     }
 }
 
@@ -177,43 +181,50 @@ fn write(path: PathBuf, text: &str) -> Result<(), BundleError> {
         .map_err(|source| BundleError::Write { path, source })
 }
 
-async fn collect(client: &Client, bundle: &mut Bundle, now: Timestamp) -> Result<(), BundleError> {
+async fn collect(
+    client: &Client,
+    bundle: &mut SupportBundle,
+    now: Timestamp,
+) -> Result<(), BundleError> {
     let mut about = format!("etcd-lifeboat {}, {now:.0}\n", env!("CARGO_PKG_VERSION"));
     match client.apiserver_version().await {
         Ok(version) => about += &format!("Kubernetes {}\n", version.git_version),
-        Err(error) => bundle.cannot("read the Kubernetes version", error),
+        Err(error) => bundle.record_problem("read the Kubernetes version", error),
     }
     bundle.write("version.txt", &about)?;
-    match tokio::time::timeout(ANSWER_WITHIN, overview::read_overview(client, now)).await {
+    match tokio::time::timeout(REQUEST_TIMEOUT, overview::read_overview(client, now)).await {
         Ok(Ok(overview)) => {
             let overview = overview.with_writes(crate::status::write_check::observe(client).await);
             bundle.write("status.json", &text::escape::json(&overview)?)?;
         }
-        Ok(Err(error)) => bundle.cannot("read the backup status", error),
-        Err(_) => bundle.cannot("read the backup status", Cause::ApiServerTimeout),
+        Ok(Err(error)) => bundle.record_problem("read the backup status", error),
+        Err(_) => bundle.record_problem(
+            "read the backup status",
+            CollectionErrorCause::ApiServerTimeout,
+        ),
     }
     // If the API group cannot be read, the objects cannot be listed either.
-    let reading = tokio::time::timeout(ANSWER_WITHIN, read_group(client));
+    let reading = tokio::time::timeout(REQUEST_TIMEOUT, read_group(client));
     let group = reading
         .await
-        .map_or(Group::default(), Result::unwrap_or_default);
-    for objects in backups(group).iter().chain(&OBJECTS) {
+        .map_or(ApiGroup::default(), Result::unwrap_or_default);
+    for objects in backup_resource_types(group).iter().chain(&RESOURCE_TYPES) {
         for namespace in namespaces(objects) {
             let (name, listed) = list(client, objects, namespace).await;
             match listed {
                 Ok(list) if list.is_empty() => {}
                 Ok(list) => bundle.write(&format!("{name}.yaml"), &yaml(&list)?)?,
-                Err(cause) => bundle.cannot(format!("list {name}"), cause),
+                Err(cause) => bundle.record_problem(format!("list {name}"), cause),
             }
         }
     }
-    crds(client, group, bundle).await?;
-    let own = format!("app in ({})", APPS.join(","));
+    collect_crds(client, group, bundle).await?;
+    let own = format!("app in ({})", APP_LABELS.join(","));
     for openshift in [false, true] {
-        logs(client, default_namespace(openshift), &own, None, bundle).await?;
+        collect_logs(client, default_namespace(openshift), &own, None, bundle).await?;
     }
     let beside_etcd = Some(SERVER_CONTAINER);
-    logs(
+    collect_logs(
         client,
         ETCD_POD_NAMESPACE,
         ETCD_POD_LABELS,
@@ -243,7 +254,7 @@ async fn list(
     client: &Client,
     objects: &ResourceType,
     namespace: Option<&str>,
-) -> (String, Result<Vec<Value>, Cause>) {
+) -> (String, Result<Vec<Value>, CollectionErrorCause>) {
     let kind = GroupVersionKind::gvk(objects.group, objects.version, objects.kind);
     let resource = ApiResource::from_gvk(&kind);
     let all: Api<DynamicObject> = match namespace {
@@ -256,8 +267,8 @@ async fn list(
     };
     let params = ListParams::default();
     let listing = all.list(&params);
-    let listed = match tokio::time::timeout(ANSWER_WITHIN, listing).await {
-        Err(_) => Err(Cause::ApiServerTimeout),
+    let listed = match tokio::time::timeout(REQUEST_TIMEOUT, listing).await {
+        Err(_) => Err(CollectionErrorCause::ApiServerTimeout),
         // The CRD is not installed.
         Ok(Err(kube::Error::Api(status))) if status.code == 404 => Ok(Vec::new()),
         Ok(Err(error)) => Err(error.into()),
@@ -284,22 +295,27 @@ fn is_ours(kind: &str, object: &DynamicObject) -> bool {
                 "NodeBackup",
                 "CustomResourceDefinition",
             ];
-            own.contains(&kind) || NAMES.iter().any(|name| about.contains(name))
+            own.contains(&kind) || NAME_SUBSTRINGS.iter().any(|name| about.contains(name))
         }
         "Backup" | "EtcdBackup" | "NodeBackup" | "StorageClass" | "Node" => true,
-        _ => NAMES.iter().any(|name| object.name_any().contains(name)) || has_label(object),
+        _ => {
+            NAME_SUBSTRINGS
+                .iter()
+                .any(|name| object.name_any().contains(name))
+                || has_label(object)
+        }
     }
 }
 
 /// Substrings of the names of objects that the operator creates.
-const NAMES: [&str; 3] = ["etcd-lifeboat", "backup-server", "etcd-backup"];
+const NAME_SUBSTRINGS: [&str; 3] = ["etcd-lifeboat", "backup-server", "etcd-backup"];
 
 /// Values of the `app` label on etcd-lifeboat's pods and their workloads.
-const APPS: [&str; 5] = [SERVER_APP, OPERATOR_APP, JOB_APP, CRON_APP, VOLUME_APP];
+const APP_LABELS: [&str; 5] = [SERVER_APP, OPERATOR_APP, JOB_APP, CRON_APP, VOLUME_APP];
 
 fn has_label(object: &DynamicObject) -> bool {
     let app = object.labels().get("app");
-    app.is_some_and(|app| APPS.contains(&app.as_str()))
+    app.is_some_and(|app| APP_LABELS.contains(&app.as_str()))
 }
 
 /// Removes irrelevant and potentially sensitive fields.
@@ -312,7 +328,7 @@ fn redacted(resource: &ApiResource, kind: &str, mut object: DynamicObject) -> Va
         let kept = [
             "node-role.kubernetes.io/",
             "kubernetes.io/hostname",
-            node_layout::LABEL,
+            node_layout::NODE_LAYOUT_LABEL,
         ];
         annotations.clear();
         object
@@ -328,9 +344,9 @@ fn redacted(resource: &ApiResource, kind: &str, mut object: DynamicObject) -> Va
     }
     if kind == "StorageClass" {
         // StorageClass parameters can contain passwords.
-        without_parameters(&mut object);
+        redact_storage_class(&mut object);
     }
-    without_values(&mut object.data);
+    redact_env_values(&mut object.data);
     let mut value = json!(object);
     if let Some(fields) = value.as_object_mut() {
         fields.insert("apiVersion".into(), json!(resource.api_version));
@@ -339,7 +355,7 @@ fn redacted(resource: &ApiResource, kind: &str, mut object: DynamicObject) -> Va
     value
 }
 
-fn without_parameters(object: &mut DynamicObject) {
+fn redact_storage_class(object: &mut DynamicObject) {
     let is_default = |key: &str| key.ends_with("is-default-class");
     object.annotations_mut().retain(|key, _| is_default(key));
     if let Some(fields) = object.data.as_object_mut() {
@@ -354,7 +370,7 @@ fn without_parameters(object: &mut DynamicObject) {
 }
 
 /// Redacts the values of environment variables, which may contain passwords.
-fn without_values(value: &mut Value) {
+fn redact_env_values(value: &mut Value) {
     match value {
         Value::Object(fields) => {
             for (key, field) in fields.iter_mut() {
@@ -367,10 +383,10 @@ fn without_values(value: &mut Value) {
                         }
                     }
                 }
-                without_values(field);
+                redact_env_values(field);
             }
         }
-        Value::Array(items) => items.iter_mut().for_each(without_values),
+        Value::Array(items) => items.iter_mut().for_each(redact_env_values),
         _ => {}
     }
 }
@@ -384,7 +400,11 @@ fn yaml(objects: &[Value]) -> Result<String, BundleError> {
     Ok(text)
 }
 
-async fn crds(client: &Client, group: Group, bundle: &mut Bundle) -> Result<(), BundleError> {
+async fn collect_crds(
+    client: &Client,
+    group: ApiGroup,
+    bundle: &mut SupportBundle,
+) -> Result<(), BundleError> {
     let kind = GroupVersionKind::gvk("apiextensions.k8s.io", "v1", "CustomResourceDefinition");
     let resource = ApiResource::from_gvk(&kind);
     let all: Api<DynamicObject> = Api::all_with(client.clone(), &resource);
@@ -393,7 +413,7 @@ async fn crds(client: &Client, group: Group, bundle: &mut Bundle) -> Result<(), 
         match all.get_opt(&name).await {
             Ok(None) => {}
             Ok(Some(object)) => found.push(redacted(&resource, "CustomResourceDefinition", object)),
-            Err(error) => bundle.cannot(format!("read CRD {name}"), error),
+            Err(error) => bundle.record_problem(format!("read CRD {name}"), error),
         }
     }
     if found.is_empty() {
@@ -404,23 +424,23 @@ async fn crds(client: &Client, group: Group, bundle: &mut Bundle) -> Result<(), 
 
 /// Collects the current and previous logs of the pods that match `labels`. `container` may be
 /// `None` only for single-container pods.
-async fn logs(
+async fn collect_logs(
     client: &Client,
     namespace: &str,
     labels: &str,
     container: Option<&str>,
-    bundle: &mut Bundle,
+    bundle: &mut SupportBundle,
 ) -> Result<(), BundleError> {
     let pods: Api<Pod> = Api::namespaced(client.clone(), namespace);
     let params = ListParams::default().labels(labels);
-    let mut unlisted = |cause: Cause| {
-        bundle.cannot(format!("collect pod logs in namespace {namespace}"), cause);
+    let mut unlisted = |cause: CollectionErrorCause| {
+        bundle.record_problem(format!("collect pod logs in namespace {namespace}"), cause);
         Ok(())
     };
-    let listed = match tokio::time::timeout(ANSWER_WITHIN, pods.list(&params)).await {
+    let listed = match tokio::time::timeout(REQUEST_TIMEOUT, pods.list(&params)).await {
         Ok(Ok(listed)) => listed,
         Ok(Err(error)) => return unlisted(error.into()),
-        Err(_) => return unlisted(Cause::ApiServerTimeout),
+        Err(_) => return unlisted(CollectionErrorCause::ApiServerTimeout),
     };
     for pod in listed {
         let name = pod.name_any();
@@ -442,16 +462,21 @@ async fn logs(
             let params = LogParams {
                 container: container.map(str::to_string),
                 previous,
-                tail_lines: Some(LOG_LINES),
-                limit_bytes: Some(LOG_BYTES),
+                tail_lines: Some(MAX_LOG_LINES),
+                limit_bytes: Some(MAX_LOG_BYTES),
                 timestamps: true,
                 ..LogParams::default()
             };
             let suffix = if previous { ".previous" } else { "" };
-            match tokio::time::timeout(ANSWER_WITHIN, pods.logs(&name, &params)).await {
+            match tokio::time::timeout(REQUEST_TIMEOUT, pods.logs(&name, &params)).await {
                 Ok(Ok(log)) => bundle.write(&format!("log-{name}{suffix}.txt"), &log)?,
-                Ok(Err(error)) => bundle.cannot(format!("read the logs of pod {name}"), error),
-                Err(_) => bundle.cannot(format!("read the logs of pod {name}"), Cause::NodeTimeout),
+                Ok(Err(error)) => {
+                    bundle.record_problem(format!("read the logs of pod {name}"), error)
+                }
+                Err(_) => bundle.record_problem(
+                    format!("read the logs of pod {name}"),
+                    CollectionErrorCause::NodeTimeout,
+                ),
             }
         }
     }
@@ -463,12 +488,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_of_variables_are_left_out_wherever_they_are() {
+    fn redacts_nested_env_values() {
         let mut pod = json!({"spec": {"containers": [{"env": [
             {"name": "PASSWORD", "value": "secret"},
             {"name": "NODE_NAME", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}},
         ]}], "template": {"spec": {"initContainers": [{"env": [{"name": "A", "value": "secret"}]}]}}}});
-        without_values(&mut pod);
+        redact_env_values(&mut pod);
         let text = pod.to_string();
         assert!(!text.contains("secret"), "{text}");
         assert!(

@@ -5,7 +5,7 @@
 //! 17 ms on a VM-like disk. Pausing between chunks lowered the p99 from 7.8 to 4.6 ms, but more
 //! than doubled the duration of a backup, during which the member cannot reuse pages.
 
-use crate::regular_file::{LocalFile, OpenError};
+use crate::regular_file::{FileOpenError, RegularFile};
 use etcd_file::ReadAt;
 use policy::metadata::ReadBack;
 use rustix::fs::{Advice, AtFlags, OFlags, StatxFlags};
@@ -20,26 +20,26 @@ const ALIGNMENT: usize = 4096;
 /// The maximum size of a single read.
 pub(crate) const BUFFER_BYTES: usize = 1 << 20;
 /// The `statfs` magic number of btrfs.
-pub const BTRFS: i64 = 0x9123_683e;
+pub const BTRFS_SUPER_MAGIC: i64 = 0x9123_683e;
 
 /// A file that is read from the disk instead of the page cache. It must already be synced.
-pub struct DeviceFile {
+pub struct UncachedFile {
     file: File,
     pub size_bytes: u64,
     pub how: ReadBack,
     buffer: RefCell<Vec<u8>>,
 }
 
-impl DeviceFile {
+impl UncachedFile {
     /// Opens the file with O_DIRECT or, if that is unsupported, evicts it from the page cache.
-    pub fn open(path: &Path) -> Result<Self, OpenError> {
-        let cached = LocalFile::open(path)?;
+    pub fn open(path: &Path) -> Result<Self, FileOpenError> {
+        let cached = RegularFile::open(path)?;
         let size_bytes = cached.size_bytes();
         let direct = OpenOptions::new()
             .read(true)
             .custom_flags(OFlags::DIRECT.bits().cast_signed())
             .open(path);
-        let mut opened = DeviceFile {
+        let mut opened = UncachedFile {
             file: cached.into_file(),
             size_bytes,
             how: ReadBack::Uncached,
@@ -65,11 +65,11 @@ impl DeviceFile {
     /// Returns a buffered sequential reader.
     #[must_use]
     pub fn into_reader(self) -> impl io::Read {
-        BufReader::with_capacity(BUFFER_BYTES, Reader { file: self, at: 0 })
+        BufReader::with_capacity(BUFFER_BYTES, SequentialReader { file: self, at: 0 })
     }
 
     /// Reads up to `BUFFER_BYTES` and passes the bytes to `show` without copying.
-    pub(crate) fn read_piece<T>(
+    pub(crate) fn with_chunk<T>(
         &self,
         bytes: usize,
         offset: u64,
@@ -100,19 +100,19 @@ impl DeviceFile {
     }
 }
 
-struct Reader {
-    file: DeviceFile,
+struct SequentialReader {
+    file: UncachedFile,
     at: u64,
 }
 
-impl Drop for Reader {
+impl Drop for SequentialReader {
     fn drop(&mut self) {
         // Without O_DIRECT, reading has filled the page cache.
         let _ = rustix::fs::fadvise(&self.file.file, 0, None, Advice::DontNeed);
     }
 }
 
-impl io::Read for Reader {
+impl io::Read for SequentialReader {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         let rest = self.file.size_bytes.saturating_sub(self.at);
         let bytes = buf
@@ -121,7 +121,7 @@ impl io::Read for Reader {
             .min(BUFFER_BYTES);
         let (buf, at) = (buf.get_mut(..bytes).unwrap_or_default(), self.at);
         self.file
-            .read_piece(bytes, at, |piece| buf.copy_from_slice(piece))?;
+            .with_chunk(bytes, at, |piece| buf.copy_from_slice(piece))?;
         self.at += bytes as u64;
         Ok(bytes)
     }
@@ -132,18 +132,18 @@ impl io::Read for Reader {
 /// tell.
 fn is_always_direct(file: &File) -> bool {
     let wanted = StatxFlags::DIOALIGN;
-    let is_btrfs = rustix::fs::fstatfs(file).is_ok_and(|found| found.f_type == BTRFS);
+    let is_btrfs = rustix::fs::fstatfs(file).is_ok_and(|found| found.f_type == BTRFS_SUPER_MAGIC);
     let found = rustix::fs::statx(file, c"", AtFlags::EMPTY_PATH, wanted);
     let says_so =
         found.is_ok_and(|found| found.stx_mask & wanted.bits() != 0 && found.stx_dio_mem_align > 0);
     says_so && !is_btrfs
 }
 
-impl ReadAt for DeviceFile {
+impl ReadAt for UncachedFile {
     fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()> {
         let mut at = offset;
         for piece in buf.chunks_mut(BUFFER_BYTES) {
-            self.read_piece(piece.len(), at, |read| piece.copy_from_slice(read))?;
+            self.with_chunk(piece.len(), at, |read| piece.copy_from_slice(read))?;
             at += piece.len() as u64;
         }
         Ok(())

@@ -6,7 +6,7 @@
 //! Every change to the disk goes through this module, one system call per step, so that tests can
 //! kill the process before any step.
 
-use crate::regular_file::LocalFile;
+use crate::regular_file::RegularFile;
 use etcd_file::ReadAt;
 use rustix::fs::{
     AtFlags, CWD, FallocateFlags, OFlags, RenameFlags, StatxAttributes, StatxFlags, XattrFlags,
@@ -18,7 +18,7 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, Per
 use std::path::Path;
 
 /// The sync interval for large files. If etcd shares the disk, its syncs wait for all dirty data.
-pub const SYNCED_EVERY_BYTES: u64 = 8 << 20;
+pub const SYNC_INTERVAL_BYTES: u64 = 8 << 20;
 pub const DIR_MODE: u32 = 0o700;
 /// Files are private because a backup contains the cluster's keys.
 const FILE_MODE: u32 = 0o600;
@@ -26,7 +26,7 @@ const FILE_MODE: u32 = 0o600;
 /// Injects faults in debug builds. Depending on the environment variables below, aborts the process
 /// before the nth step or fails that step (`12:ENOSPC`).
 #[cfg(debug_assertions)]
-fn step() -> io::Result<()> {
+fn fault_point() -> io::Result<()> {
     use std::sync::LazyLock;
     use std::sync::atomic::{AtomicU64, Ordering};
     static KILLED_AT: LazyLock<Option<u64>> = LazyLock::new(|| {
@@ -62,7 +62,7 @@ fn step() -> io::Result<()> {
 
 /// Creates a new file that only its owner can access.
 pub fn create(path: &Path) -> io::Result<File> {
-    step()?;
+    fault_point()?;
     OpenOptions::new()
         .read(true)
         .write(true)
@@ -72,7 +72,7 @@ pub fn create(path: &Path) -> io::Result<File> {
 }
 
 /// Copies an executable atomically.
-pub fn copy_program(source: &LocalFile, place: &Path) -> io::Result<()> {
+pub fn copy_executable(source: &RegularFile, place: &Path) -> io::Result<()> {
     let mut partial = place.as_os_str().to_owned();
     partial.push(".partial");
     let partial = Path::new(&partial);
@@ -81,7 +81,7 @@ pub fn copy_program(source: &LocalFile, place: &Path) -> io::Result<()> {
     }
     let file = create(partial)?;
     copy_range(&file, source, 0, source.size_bytes())?;
-    step()?;
+    fault_point()?;
     file.set_permissions(Permissions::from_mode(DIR_MODE))?;
     sync(&file)?;
     rename(partial, place)?;
@@ -93,7 +93,7 @@ pub fn copy_program(source: &LocalFile, place: &Path) -> io::Result<()> {
 
 /// Creates a new directory that only its owner can access.
 pub fn create_dir(path: &Path) -> io::Result<()> {
-    step()?;
+    fault_point()?;
     std::fs::DirBuilder::new().mode(DIR_MODE).create(path)?;
     match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => sync_dir(parent),
@@ -128,7 +128,7 @@ pub fn create_parents(path: &Path) -> io::Result<()> {
     };
     create_parents(parent)?;
     create_dir_all(parent)?;
-    step()?;
+    fault_point()?;
     std::fs::set_permissions(parent, Permissions::from_mode(0o755))?;
     sync(&File::open(parent)?)
 }
@@ -142,14 +142,14 @@ pub fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
 
 /// Appends bytes without syncing.
 pub fn append(file: &mut File, bytes: &[u8]) -> io::Result<()> {
-    step()?;
+    fault_point()?;
     file.write_all(bytes)
 }
 
 /// Opens or creates a regular file that several processes append to. Individual writes are not
 /// interleaved.
 pub fn open_to_append(path: &Path) -> io::Result<File> {
-    step()?;
+    fault_point()?;
     let flags = OFlags::NONBLOCK | OFlags::NOFOLLOW;
     let file = OpenOptions::new()
         .read(true)
@@ -166,8 +166,8 @@ pub fn open_to_append(path: &Path) -> io::Result<File> {
 
 /// Turns an empty file into a reflink of `source`. Returns false if the filesystem does not support
 /// reflinks or the files are on different filesystems.
-pub fn clone_from(file: &File, source: &LocalFile) -> io::Result<bool> {
-    step()?;
+pub fn try_reflink(file: &File, source: &RegularFile) -> io::Result<bool> {
+    fault_point()?;
     match rustix::fs::ioctl_ficlone(file, source) {
         Ok(()) => Ok(true),
         Err(Errno::OPNOTSUPP | Errno::XDEV | Errno::INVAL | Errno::NOSYS | Errno::NOTTY) => {
@@ -179,8 +179,8 @@ pub fn clone_from(file: &File, source: &LocalFile) -> io::Result<bool> {
 
 /// Copies `start..end` of `source` to the same offsets in `file`, in the kernel if possible. Fails
 /// with [`io::ErrorKind::UnexpectedEof`] if `source` is too short.
-pub fn copy_range(file: &File, source: &LocalFile, start: u64, end: u64) -> io::Result<()> {
-    step()?;
+pub fn copy_range(file: &File, source: &RegularFile, start: u64, end: u64) -> io::Result<()> {
+    fault_point()?;
     let (mut from, mut to) = (start, start);
     while from < end {
         let len = usize::try_from(end - from).unwrap_or(usize::MAX);
@@ -196,7 +196,7 @@ pub fn copy_range(file: &File, source: &LocalFile, start: u64, end: u64) -> io::
     Ok(())
 }
 
-fn copy_in_memory(file: &File, source: &LocalFile, start: u64, end: u64) -> io::Result<()> {
+fn copy_in_memory(file: &File, source: &RegularFile, start: u64, end: u64) -> io::Result<()> {
     const PIECE_BYTES: u64 = 1 << 20;
     let mut buf = vec![0; PIECE_BYTES as usize];
     let mut at = start;
@@ -212,7 +212,7 @@ fn copy_in_memory(file: &File, source: &LocalFile, start: u64, end: u64) -> io::
 
 /// Writes bytes at an offset without syncing.
 pub fn write_at(file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
-    step()?;
+    fault_point()?;
     file.write_all_at(bytes, offset)
 }
 
@@ -220,8 +220,8 @@ pub fn write_at(file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
 ///
 /// Punches a hole first, because XFS reserves 128 KiB for each write to shared blocks and releases
 /// it only after five minutes.
-pub fn write_over_shared(file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
-    step()?;
+pub fn overwrite_reflinked(file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
+    fault_point()?;
     let hole = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
     // If this fails, the write merely uses more space.
     let _ = rustix::fs::fallocate(file, hole, offset, bytes.len() as u64);
@@ -230,8 +230,8 @@ pub fn write_over_shared(file: &File, bytes: &[u8], offset: u64) -> io::Result<(
 
 /// Preallocates the file to a length of `bytes` to limit fragmentation. Does nothing if the
 /// filesystem does not support it.
-pub fn reserve(file: &File, bytes: u64) -> io::Result<()> {
-    step()?;
+pub fn preallocate(file: &File, bytes: u64) -> io::Result<()> {
+    fault_point()?;
     match rustix::fs::fallocate(file, FallocateFlags::empty(), 0, bytes) {
         Ok(()) | Err(Errno::OPNOTSUPP | Errno::NOSYS) => Ok(()),
         Err(error) => Err(error.into()),
@@ -240,22 +240,22 @@ pub fn reserve(file: &File, bytes: u64) -> io::Result<()> {
 
 /// Sets the file's length without syncing.
 pub fn set_len(file: &File, bytes: u64) -> io::Result<()> {
-    step()?;
+    fault_point()?;
     file.set_len(bytes)
 }
 
 /// Changes the owner and group of `path` recursively.
-pub fn give_to(path: &Path, user: u32, group: u32) -> io::Result<()> {
+pub fn set_owner_recursive(path: &Path, user: u32, group: u32) -> io::Result<()> {
     if path.symlink_metadata()?.is_dir() {
         for entry in std::fs::read_dir(path)? {
-            give_to(&entry?.path(), user, group)?;
+            set_owner_recursive(&entry?.path(), user, group)?;
         }
     }
     set_owner(path, user, group)
 }
 
 /// Applies the SELinux label of `like`, if it has one, to `path` recursively.
-pub fn label_like(like: &Path, path: &Path) -> io::Result<()> {
+pub fn copy_selinux_label(like: &Path, path: &Path) -> io::Result<()> {
     const NAME: &str = "security.selinux";
     // A label is typically about 50 bytes.
     let mut label = [0; 4096];
@@ -274,31 +274,31 @@ fn set_label(path: &Path, name: &str, label: &[u8]) -> io::Result<()> {
             set_label(&entry?.path(), name, label)?;
         }
     }
-    step()?;
+    fault_point()?;
     rustix::fs::lsetxattr(path, name, label, XattrFlags::empty())?;
     sync(&File::open(path)?)
 }
 
 /// Changes the owner and group of a file or directory, and syncs it.
 pub fn set_owner(path: &Path, user: u32, group: u32) -> io::Result<()> {
-    step()?;
+    fault_point()?;
     std::os::unix::fs::lchown(path, Some(user), Some(group))?;
     sync(&File::open(path)?)
 }
 
 pub fn sync(file: &File) -> io::Result<()> {
-    step()?;
+    fault_point()?;
     file.sync_all()
 }
 
 /// Syncs a file's data but not all of its metadata. Used between the chunks of a long write.
 pub fn sync_data(file: &File) -> io::Result<()> {
-    step()?;
+    fault_point()?;
     file.sync_data()
 }
 
 pub fn remove_file(path: &Path) -> io::Result<()> {
-    step()?;
+    fault_point()?;
     std::fs::remove_file(path)
 }
 
@@ -310,14 +310,14 @@ pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
 
 /// Replaces a file's content atomically, preserving its owner, mode and SELinux label. Follows
 /// symlinks instead of replacing them.
-pub fn replace_like(path: &Path, bytes: &[u8]) -> io::Result<()> {
+pub fn replace_preserving_attributes(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let path = std::fs::canonicalize(path)?;
     let before = path.metadata()?;
     replace_with(&path, bytes, &|new| {
         set_owner(new, before.uid(), before.gid())?;
-        step()?;
+        fault_point()?;
         std::fs::set_permissions(new, before.permissions())?;
-        label_like(&path, new)
+        copy_selinux_label(&path, new)
     })
 }
 
@@ -349,7 +349,7 @@ pub fn sync_dir(path: &Path) -> io::Result<()> {
 
 /// Renames a file or a directory. The new name is not durable before the directory is synced.
 pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
-    step()?;
+    fault_point()?;
     std::fs::rename(from, to)
 }
 
@@ -365,9 +365,9 @@ pub fn move_to(from: &Path, to: &Path) -> io::Result<()> {
 
 /// Removes a file, or a directory recursively, without following symlinks. On error, some files may
 /// already be removed.
-pub fn remove_dir(path: &Path) -> io::Result<()> {
+pub fn remove_recursive(path: &Path) -> io::Result<()> {
     if !path.symlink_metadata()?.is_dir() {
-        step()?;
+        fault_point()?;
         return std::fs::remove_file(path);
     }
     // A filesystem mounted here is not part of the backup.
@@ -375,9 +375,9 @@ pub fn remove_dir(path: &Path) -> io::Result<()> {
         return Err(io::ErrorKind::ResourceBusy.into());
     }
     for entry in std::fs::read_dir(path)? {
-        remove_dir(&entry?.path())?;
+        remove_recursive(&entry?.path())?;
     }
-    step()?;
+    fault_point()?;
     std::fs::remove_dir(path)
 }
 
@@ -391,7 +391,7 @@ fn is_mount(path: &Path) -> io::Result<bool> {
 /// sync fails, the rename has still happened.
 pub fn publish(partial: &Path, place: &Path) -> io::Result<()> {
     sync_dir(partial)?;
-    step()?;
+    fault_point()?;
     match rustix::fs::renameat_with(CWD, partial, CWD, place, RenameFlags::NOREPLACE) {
         // Some filesystems, such as NFS, lack `NOREPLACE`. In a repository, the caller's lock
         // prevents a race.
@@ -414,7 +414,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_link_leads_to_stays_when_the_link_is_removed() {
+    fn removal_does_not_follow_symlinks() {
         let dir = tempfile::tempdir().unwrap();
         let path = |name: &str| dir.path().join(name);
         std::fs::create_dir_all(path("precious")).unwrap();
@@ -425,7 +425,7 @@ mod tests {
         }
         std::fs::write(path("plain"), "").unwrap();
         for name in ["link", "gone", "plain"] {
-            remove_dir(&path(name)).unwrap();
+            remove_recursive(&path(name)).unwrap();
             assert!(path(name).symlink_metadata().is_err(), "{name}");
         }
         assert!(path("precious/file").exists());

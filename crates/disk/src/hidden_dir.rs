@@ -10,7 +10,7 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-const RANDOM_LETTERS: usize = 6;
+const RANDOM_SUFFIX_LEN: usize = 6;
 
 /// A staging directory that is locked against cleanup for the lifetime of this value.
 pub struct HiddenDir {
@@ -29,11 +29,11 @@ impl HiddenDir {
         purpose: &str,
         is_name: fn(&str) -> bool,
     ) -> io::Result<Self> {
-        remove_left(parent, purpose, is_name);
+        remove_abandoned(parent, purpose, is_name);
         loop {
             let path = tempfile::Builder::new()
                 .prefix(&format!(".{name}{purpose}"))
-                .rand_bytes(RANDOM_LETTERS)
+                .rand_bytes(RANDOM_SUFFIX_LEN)
                 .permissions(Permissions::from_mode(durable_file::DIR_MODE))
                 .tempdir_in(parent)?
                 .keep();
@@ -53,11 +53,11 @@ impl HiddenDir {
     }
 }
 
-fn remove_left(parent: &Path, purpose: &str, is_name: fn(&str) -> bool) {
+fn remove_abandoned(parent: &Path, purpose: &str, is_name: fn(&str) -> bool) {
     let is_such = |name: &str| {
         let rest = name.strip_prefix('.')?;
         let (name, random) = rest.rsplit_once(purpose)?;
-        let is_random = random.len() == RANDOM_LETTERS
+        let is_random = random.len() == RANDOM_SUFFIX_LEN
             && random.bytes().all(|byte| byte.is_ascii_alphanumeric());
         Some(is_random && is_name(name))
     };
@@ -66,17 +66,17 @@ fn remove_left(parent: &Path, purpose: &str, is_name: fn(&str) -> bool) {
         let name = entry.file_name();
         if name.to_str().and_then(is_such) == Some(true)
             && let Ok(dir) = lock(&entry.path())
-            && is_own(&dir)
+            && is_private_to_current_user(&dir)
         {
             // The next cleanup retries on failure.
-            let _ = durable_file::remove_dir(&entry.path());
+            let _ = durable_file::remove_recursive(&entry.path());
         }
     }
 }
 
 /// Checks the owner and mode, because another user may have picked the same name in a shared
 /// directory.
-fn is_own(dir: &File) -> bool {
+fn is_private_to_current_user(dir: &File) -> bool {
     let is_private = |found: Metadata| {
         let own = rustix::process::geteuid().as_raw();
         found.uid() == own && found.mode() & 0o777 == durable_file::DIR_MODE
@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_killed_command_has_left_is_removed_and_what_is_at_work_stays() {
+    fn create_removes_only_abandoned_dirs() {
         let dir = tempfile::tempdir().unwrap();
         let create = |name, purpose| {
             HiddenDir::create(dir.path(), name, purpose, |name| name.len() == 1).unwrap()

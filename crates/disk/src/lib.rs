@@ -16,4 +16,4 @@ pub mod regular_file;
 pub mod scratch_file;
 pub mod watchdog;
 
-pub use watchdog::{Disk, DiskHangs, run_without_runtime};
+pub use watchdog::{DiskHangError, DiskWatchdog, run_without_runtime};

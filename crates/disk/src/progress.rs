@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// Receives progress updates, for example to draw a progress bar.
-pub trait Monitor {
+pub trait ProgressMonitor {
     /// Starts a step that will process `total_bytes`.
     fn step(&self, name: &'static str, total_bytes: u64);
 
@@ -17,11 +17,11 @@ pub trait Monitor {
     fn finish(&self) {}
 }
 
-pub type SharedMonitor = Arc<dyn Monitor + Send + Sync>;
+pub type SharedMonitor = Arc<dyn ProgressMonitor + Send + Sync>;
 
-pub struct Silent;
+pub struct NoopMonitor;
 
-impl Monitor for Silent {
+impl ProgressMonitor for NoopMonitor {
     fn step(&self, _: &'static str, _: u64) {}
 
     fn advance(&self, _: u64) -> ControlFlow<()> {
@@ -31,17 +31,17 @@ impl Monitor for Silent {
 
 /// A monitor that throttles an operation by blocking in `advance`. Slow periods earn no credit for
 /// later bursts.
-pub struct Limited {
+pub struct ThrottledMonitor {
     monitor: SharedMonitor,
     max_bytes_per_s: Option<u64>,
     /// The earliest time at which the bytes reported so far may be complete.
     due: Mutex<Instant>,
 }
 
-impl Limited {
+impl ThrottledMonitor {
     #[must_use]
     pub fn new(monitor: SharedMonitor, max_bytes_per_s: Option<u64>) -> Self {
-        Limited {
+        ThrottledMonitor {
             monitor,
             max_bytes_per_s,
             due: Mutex::new(Instant::now()),
@@ -49,7 +49,7 @@ impl Limited {
     }
 }
 
-impl Monitor for Limited {
+impl ProgressMonitor for ThrottledMonitor {
     fn step(&self, name: &'static str, total_bytes: u64) {
         self.monitor.step(name, total_bytes);
     }
@@ -76,12 +76,12 @@ impl Monitor for Limited {
 
 /// Runs `other` on a separate thread, concurrently with `work`. Only `work` reports progress, but
 /// cancellation stops both.
-pub fn side_by_side<O: Send, W>(
-    monitor: &dyn Monitor,
+pub fn run_concurrently<O: Send, W>(
+    monitor: &dyn ProgressMonitor,
     other: impl FnOnce(&mut dyn FnMut(u64) -> ControlFlow<()>) -> O + Send,
-    work: impl FnOnce(&dyn Monitor) -> W,
+    work: impl FnOnce(&dyn ProgressMonitor) -> W,
 ) -> (O, W) {
-    const LOOK_EVERY: Duration = Duration::from_millis(10);
+    const POLL_INTERVAL: Duration = Duration::from_millis(10);
     let is_stopped = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let beside = scope.spawn(|| {
@@ -93,12 +93,12 @@ pub fn side_by_side<O: Send, W>(
                 }
             })
         });
-        let done = work(&Stopping(monitor, &is_stopped));
+        let done = work(&CancelForwarder(monitor, &is_stopped));
         while !beside.is_finished() {
             if monitor.advance(0).is_break() {
                 is_stopped.store(true, Ordering::Relaxed);
             }
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(POLL_INTERVAL);
         }
         match beside.join() {
             Ok(other) => (other, done),
@@ -108,9 +108,9 @@ pub fn side_by_side<O: Send, W>(
 }
 
 /// A monitor that forwards cancellation to another thread.
-struct Stopping<'m>(&'m dyn Monitor, &'m AtomicBool);
+struct CancelForwarder<'m>(&'m dyn ProgressMonitor, &'m AtomicBool);
 
-impl Monitor for Stopping<'_> {
+impl ProgressMonitor for CancelForwarder<'_> {
     fn step(&self, name: &'static str, total_bytes: u64) {
         self.0.step(name, total_bytes);
     }
@@ -129,9 +129,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn work_never_goes_faster_than_its_limit_also_after_a_pause() {
+    fn throttle_allows_no_burst_after_pause() {
         const MIB: u64 = 1 << 20;
-        let limited = Limited::new(Arc::new(Silent), Some(100 * MIB));
+        let limited = ThrottledMonitor::new(Arc::new(NoopMonitor), Some(100 * MIB));
         for _ in 0..2 {
             let start = Instant::now();
             for _ in 0..10 {

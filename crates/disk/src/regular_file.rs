@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub enum OpenError {
+pub enum FileOpenError {
     #[error("cannot open {path}: {source}")]
     Open { path: PathBuf, source: io::Error },
     #[error("{path} is {found}, not a regular file")]
@@ -24,15 +24,15 @@ pub enum OpenError {
 }
 
 /// A regular file, open for reading.
-pub struct LocalFile {
+pub struct RegularFile {
     file: File,
-    before: Stamp,
+    before: FileStamp,
 }
 
 /// Reads a whole file. Fails if it is larger than `max_bytes`.
 pub fn read_small(path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
-    let file = LocalFile::open(path).map_err(|error| match error {
-        OpenError::Open { source, .. } => source,
+    let file = RegularFile::open(path).map_err(|error| match error {
+        FileOpenError::Open { source, .. } => source,
         error => io::Error::other(error),
     })?;
     let size_bytes = file.size_bytes();
@@ -49,7 +49,7 @@ pub fn read_small(path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
 /// Decodes UTF-8, or UTF-16 with a byte order mark, falling back to Latin-1. The byte order mark is
 /// kept, because not every program skips it.
 #[must_use]
-pub fn text_of(bytes: Vec<u8>) -> String {
+pub fn decode_text(bytes: Vec<u8>) -> String {
     let read_as: fn([u8; 2]) -> u16 = match bytes.get(..2) {
         Some([0xff, 0xfe]) => u16::from_le_bytes,
         Some([0xfe, 0xff]) => u16::from_be_bytes,
@@ -73,15 +73,15 @@ pub fn text_of(bytes: Vec<u8>) -> String {
 
 /// The size and modification time, used to detect writes to the file.
 #[derive(PartialEq, Eq)]
-struct Stamp {
+struct FileStamp {
     size_bytes: u64,
     modified_s: i64,
     modified_ns: i64,
 }
 
-impl Stamp {
-    fn of(metadata: &Metadata) -> Self {
-        Stamp {
+impl FileStamp {
+    fn from_metadata(metadata: &Metadata) -> Self {
+        FileStamp {
             size_bytes: metadata.size(),
             modified_s: metadata.mtime(),
             modified_ns: metadata.mtime_nsec(),
@@ -89,22 +89,22 @@ impl Stamp {
     }
 }
 
-impl AsFd for LocalFile {
+impl AsFd for RegularFile {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.file.as_fd()
     }
 }
 
-impl io::Read for LocalFile {
+impl io::Read for RegularFile {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         self.file.read(buf)
     }
 }
 
-impl LocalFile {
+impl RegularFile {
     /// Opens a regular file. Rejects directories, devices and pipes, and never blocks on a pipe.
-    pub fn open(path: &Path) -> Result<Self, OpenError> {
-        let open_error = |source| OpenError::Open {
+    pub fn open(path: &Path) -> Result<Self, FileOpenError> {
+        let open_error = |source| FileOpenError::Open {
             path: path.into(),
             source,
         };
@@ -125,20 +125,20 @@ impl LocalFile {
             } else {
                 "a special file"
             };
-            return Err(OpenError::NotAFile {
+            return Err(FileOpenError::NotAFile {
                 path: path.into(),
                 found,
             });
         }
-        Ok(LocalFile {
-            before: Stamp::of(&metadata),
+        Ok(RegularFile {
+            before: FileStamp::from_metadata(&metadata),
             file,
         })
     }
 
-    pub fn of(file: File) -> io::Result<Self> {
-        Ok(LocalFile {
-            before: Stamp::of(&file.metadata()?),
+    pub fn from_file(file: File) -> io::Result<Self> {
+        Ok(RegularFile {
+            before: FileStamp::from_metadata(&file.metadata()?),
             file,
         })
     }
@@ -155,14 +155,14 @@ impl LocalFile {
 
     /// Returns true if the file was modified since it was opened.
     #[must_use]
-    pub fn changed(&self) -> bool {
+    pub fn was_modified(&self) -> bool {
         self.file
             .metadata()
-            .map_or(true, |now| Stamp::of(&now) != self.before)
+            .map_or(true, |now| FileStamp::from_metadata(&now) != self.before)
     }
 }
 
-impl ReadAt for LocalFile {
+impl ReadAt for RegularFile {
     fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()> {
         self.file.read_exact_at(buf, offset)
     }
@@ -177,7 +177,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_is_read_as_editors_save_it() {
+    fn decodes_utf8_utf16_and_latin1() {
         let utf16 =
             |bytes: fn(u16) -> [u8; 2]| "\u{feff}ü=1".encode_utf16().flat_map(bytes).collect();
         for (bytes, text) in [
@@ -188,9 +188,9 @@ mod tests {
             (utf16(u16::to_be_bytes), "\u{feff}ü=1"),
             (vec![], ""),
         ] {
-            assert_eq!(text_of(bytes), text);
+            assert_eq!(decode_text(bytes), text);
         }
         // A truncated code unit at the end is dropped.
-        assert_eq!(text_of(vec![0xff, 0xfe, b'a', 0, b'b']), "\u{feff}a");
+        assert_eq!(decode_text(vec![0xff, 0xfe, b'a', 0, b'b']), "\u{feff}a");
     }
 }

@@ -23,17 +23,17 @@ impl ScratchDir {
 
 impl ScratchSource for ScratchDir {
     fn create(&self) -> io::Result<Box<dyn Scratch>> {
-        create_beside(&self.0)
+        create_with_fallback_dir(&self.0)
     }
 }
 
 /// Creates a temporary file in `$TMPDIR`, or else in `/var/tmp`.
 pub fn create() -> io::Result<Box<dyn Scratch>> {
-    create_beside(Path::new(DEFAULT_DIR))
+    create_with_fallback_dir(Path::new(DEFAULT_DIR))
 }
 
 /// Creates a temporary file in `$TMPDIR`, or else in `dir`.
-pub fn create_beside(dir: &Path) -> io::Result<Box<dyn Scratch>> {
+pub fn create_with_fallback_dir(dir: &Path) -> io::Result<Box<dyn Scratch>> {
     let dir = std::env::var_os("TMPDIR").unwrap_or_else(|| dir.into());
     Ok(Box::new(ScratchFile(create_file(Path::new(&dir))?)))
 }

@@ -4,7 +4,7 @@
 //! A thread that is stuck in a system call cannot be killed. While one is stuck, new operations are
 //! rejected, because they would hang too.
 
-use crate::progress::{Monitor, SharedMonitor};
+use crate::progress::{ProgressMonitor, SharedMonitor};
 use std::ops::ControlFlow;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -12,78 +12,78 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// A disk that makes no progress for this long is considered hung.
-pub const HANGS_AFTER: Duration = Duration::from_secs(30);
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+pub const HANG_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, thiserror::Error)]
 #[error(
     "the backup disk is not responding: no progress for {}s while {what}; check the disk \
      and the kernel log (dmesg)", .for_at_least.as_secs()
 )]
-pub struct DiskHangs {
+pub struct DiskHangError {
     /// A description of the blocked operation.
     pub what: &'static str,
     /// Time without progress.
     pub for_at_least: Duration,
 }
 
-impl DiskHangs {
+impl DiskHangError {
     /// Returns the error as it was first reported, so that repeats can be deduplicated.
     #[must_use]
-    pub fn at_first(&self) -> Self {
-        DiskHangs {
+    pub fn as_first_reported(&self) -> Self {
+        DiskHangError {
             what: self.what,
-            for_at_least: HANGS_AFTER,
+            for_at_least: HANG_TIMEOUT,
         }
     }
 }
 
 /// Runs operations on a repository's disk and detects hangs.
 #[derive(Debug, Clone, Default)]
-pub struct Disk {
-    stuck: Arc<Mutex<Option<Stuck>>>,
+pub struct DiskWatchdog {
+    stuck: Arc<Mutex<Option<HungOperation>>>,
 }
 
 #[derive(Debug)]
-struct Stuck {
+struct HungOperation {
     what: &'static str,
     since: Instant,
     over: Arc<AtomicBool>,
 }
 
 /// A handle to a running disk operation.
-pub struct Working<T> {
+pub struct DiskTask<T> {
     task: tokio::task::JoinHandle<T>,
     what: &'static str,
     over: Arc<AtomicBool>,
 }
 
 /// Marks an operation as finished on drop, even after a panic.
-struct Over(Arc<AtomicBool>);
+struct FinishGuard(Arc<AtomicBool>);
 
-impl Drop for Over {
+impl Drop for FinishGuard {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
 }
 
 /// A monitor that counts progress updates and cancels the operation once its caller stops waiting.
-struct Pulse {
+struct HeartbeatMonitor {
     monitor: SharedMonitor,
     beats: AtomicU64,
     given_up: AtomicBool,
 }
 
 /// Cancels the operation on drop.
-struct GivenUp(Arc<Pulse>);
+struct AbandonGuard(Arc<HeartbeatMonitor>);
 
-impl Drop for GivenUp {
+impl Drop for AbandonGuard {
     fn drop(&mut self) {
         self.0.given_up.store(true, Ordering::Relaxed);
     }
 }
 
-impl Monitor for Pulse {
+impl ProgressMonitor for HeartbeatMonitor {
     fn step(&self, name: &'static str, total_bytes: u64) {
         self.beats.fetch_add(1, Ordering::Relaxed);
         self.monitor.step(name, total_bytes);
@@ -98,48 +98,48 @@ impl Monitor for Pulse {
     }
 }
 
-impl Disk {
-    /// Runs a short operation. Fails after [`HANGS_AFTER`], or at once if an earlier one is still
+impl DiskWatchdog {
+    /// Runs a short operation. Fails after [`HANG_TIMEOUT`], or at once if an earlier one is still
     /// hung.
     pub async fn run<T: Send + 'static>(
         &self,
         what: &'static str,
         work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, DiskHangs> {
+    ) -> Result<T, DiskHangError> {
         let mut working = self.start(what, work)?;
-        match tokio::time::timeout(HANGS_AFTER, &mut working.task).await {
-            Ok(ended) => Ok(finished(ended)),
-            Err(_) => Err(self.hangs(&working, HANGS_AFTER)),
+        match tokio::time::timeout(HANG_TIMEOUT, &mut working.task).await {
+            Ok(ended) => Ok(unwrap_or_resume_panic(ended)),
+            Err(_) => Err(self.mark_hung(&working, HANG_TIMEOUT)),
         }
     }
 
-    /// Runs a long operation. Fails after [`HANGS_AFTER`] without progress.
-    pub async fn run_watched<T: Send + 'static>(
+    /// Runs a long operation. Fails after [`HANG_TIMEOUT`] without progress.
+    pub async fn run_with_progress<T: Send + 'static>(
         &self,
         what: &'static str,
         monitor: &SharedMonitor,
         work: impl FnOnce(&SharedMonitor) -> T + Send + 'static,
-    ) -> Result<T, DiskHangs> {
-        let pulse = Arc::new(Pulse {
+    ) -> Result<T, DiskHangError> {
+        let pulse = Arc::new(HeartbeatMonitor {
             monitor: monitor.clone(),
             beats: AtomicU64::new(0),
             given_up: AtomicBool::new(false),
         });
         let shared: SharedMonitor = pulse.clone();
         // This also cancels the operation if the future is dropped.
-        let _given_up = GivenUp(pulse.clone());
+        let _given_up = AbandonGuard(pulse.clone());
         let mut working = self.start(what, move || work(&shared))?;
         let mut last = (0, Instant::now());
         loop {
-            if let Ok(ended) = tokio::time::timeout(LOOK_EVERY, &mut working.task).await {
-                return Ok(finished(ended));
+            if let Ok(ended) = tokio::time::timeout(POLL_INTERVAL, &mut working.task).await {
+                return Ok(unwrap_or_resume_panic(ended));
             }
             let beats = pulse.beats.load(Ordering::Relaxed);
             if beats != last.0 {
                 last = (beats, Instant::now());
             }
-            if last.1.elapsed() >= HANGS_AFTER {
-                return Err(self.hangs(&working, HANGS_AFTER));
+            if last.1.elapsed() >= HANG_TIMEOUT {
+                return Err(self.mark_hung(&working, HANG_TIMEOUT));
             }
         }
     }
@@ -149,11 +149,11 @@ impl Disk {
         &self,
         what: &'static str,
         work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<Working<T>, DiskHangs> {
+    ) -> Result<DiskTask<T>, DiskHangError> {
         let mut stuck = self.stuck.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(before) = stuck.as_ref() {
             if !before.over.load(Ordering::Relaxed) {
-                return Err(DiskHangs {
+                return Err(DiskHangError {
                     what: before.what,
                     for_at_least: before.since.elapsed(),
                 });
@@ -161,52 +161,54 @@ impl Disk {
             *stuck = None;
         }
         let over = Arc::new(AtomicBool::new(false));
-        let guard = Over(over.clone());
+        let guard = FinishGuard(over.clone());
         let task = tokio::task::spawn_blocking(move || {
             let _guard = guard;
             work()
         });
-        Ok(Working { task, what, over })
+        Ok(DiskTask { task, what, over })
     }
 
     /// Marks an operation as hung and returns the error to report.
-    pub fn hangs<T>(&self, working: &Working<T>, for_at_least: Duration) -> DiskHangs {
+    pub fn mark_hung<T>(&self, working: &DiskTask<T>, for_at_least: Duration) -> DiskHangError {
         let since = Instant::now();
-        *self.stuck.lock().unwrap_or_else(PoisonError::into_inner) = Some(Stuck {
+        *self.stuck.lock().unwrap_or_else(PoisonError::into_inner) = Some(HungOperation {
             what: working.what,
             since: since.checked_sub(for_at_least).unwrap_or(since),
             over: working.over.clone(),
         });
-        DiskHangs {
+        DiskHangError {
             what: working.what,
             for_at_least,
         }
     }
 
-    /// Waits up to [`HANGS_AFTER`] for an operation to finish.
-    pub async fn end<T>(&self, mut working: Working<T>) -> Result<T, DiskHangs> {
-        match tokio::time::timeout(HANGS_AFTER, &mut working.task).await {
-            Ok(ended) => Ok(finished(ended)),
-            Err(_) => Err(self.hangs(&working, HANGS_AFTER)),
+    /// Waits up to [`HANG_TIMEOUT`] for an operation to finish.
+    pub async fn join<T>(&self, mut working: DiskTask<T>) -> Result<T, DiskHangError> {
+        match tokio::time::timeout(HANG_TIMEOUT, &mut working.task).await {
+            Ok(ended) => Ok(unwrap_or_resume_panic(ended)),
+            Err(_) => Err(self.mark_hung(&working, HANG_TIMEOUT)),
         }
     }
 }
 
-/// Runs a short operation without an async runtime. Fails after [`HANGS_AFTER`].
+/// Runs a short operation without an async runtime. Fails after [`HANG_TIMEOUT`].
 pub fn run_without_runtime<T: Send + 'static>(
     what: &'static str,
     work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, DiskHangs> {
+) -> Result<T, DiskHangError> {
     let (done, ended) = std::sync::mpsc::channel();
     std::thread::spawn(move || done.send(catch_unwind(AssertUnwindSafe(work))));
-    let result = ended.recv_timeout(HANGS_AFTER).map_err(|_| DiskHangs {
-        what,
-        for_at_least: HANGS_AFTER,
-    })?;
+    let result = ended
+        .recv_timeout(HANG_TIMEOUT)
+        .map_err(|_| DiskHangError {
+            what,
+            for_at_least: HANG_TIMEOUT,
+        })?;
     Ok(result.unwrap_or_else(|panic| resume_unwind(panic)))
 }
 
-fn finished<T>(ended: Result<T, tokio::task::JoinError>) -> T {
+fn unwrap_or_resume_panic<T>(ended: Result<T, tokio::task::JoinError>) -> T {
     match ended {
         Ok(value) => value,
         // The task is never canceled, so this is a panic. Propagate it to the caller.
@@ -226,20 +228,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn work_that_hangs_is_given_up_and_nothing_more_is_begun_until_it_is_over() {
-        let disk = Disk::default();
+    async fn hung_operation_blocks_new_ones_until_it_finishes() {
+        let disk = DiskWatchdog::default();
         assert_eq!(disk.run("a look", || 7).await.unwrap(), 7);
         let (let_go, waits) = channel::<()>();
         let working = disk.start("writing a file", move || waits.recv()).unwrap();
         // Simulate the timeout in `run`.
-        let message = disk.hangs(&working, HANGS_AFTER).to_string();
+        let message = disk.mark_hung(&working, HANG_TIMEOUT).to_string();
         assert!(
             message.contains("no progress for 30s while writing a file"),
             "{message}"
         );
         let refused = disk.run("another write", || ()).await.unwrap_err();
         assert_eq!(refused.what, "writing a file");
-        assert_eq!(refused.at_first().to_string(), message);
+        assert_eq!(refused.as_first_reported().to_string(), message);
         let_go.send(()).unwrap();
         working.task.await.unwrap().unwrap();
         disk.run("another write", || ()).await.unwrap();

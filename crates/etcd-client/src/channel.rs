@@ -3,7 +3,7 @@
 use crate::error::MemberError;
 use crate::socket::BufferedConnector;
 use crate::tls::pem_file::{read_certificates, read_client_certificate, read_client_key};
-use crate::tls::verifier::Trust;
+use crate::tls::verifier::GoCompatibleVerifier;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,17 +16,17 @@ pub const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 pub const WINDOW_BYTES: u32 = 1 << 20;
 /// The maximum HTTP/2 frame size, chosen so that a snapshot chunk fits in one frame. With TLS, etcd
 /// serves gRPC through Go's `net/http`, which hands each frame to another goroutine.
-const FRAME_BYTES: u32 = 128 << 10;
+const MAX_FRAME_BYTES: u32 = 128 << 10;
 
 /// etcd closes the connection if it is pinged more often than every 5 s
 /// (`DefaultGRPCKeepAliveMinTime` in `server/embed/config.go`).
-const ALIVE_EVERY: Duration = Duration::from_secs(10);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// Together with the ping interval this exceeds `STALL_TIMEOUT`, which gives a better message.
-const ALIVE_WITHIN: Duration = Duration::from_secs(30);
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The endpoint and credentials for connecting to a member.
 #[derive(Debug, Clone, Default)]
-pub struct Connection {
+pub struct ConnectionConfig {
     /// `https://host:port`, `http://host:port`, or `host:port`.
     pub endpoint: String,
     /// The CA certificate, in PEM format.
@@ -35,17 +35,17 @@ pub struct Connection {
     pub cert_file: Option<PathBuf>,
     /// The client's private key, in PEM format.
     pub key_file: Option<PathBuf>,
-    pub user: Option<User>,
+    pub user: Option<EtcdCredentials>,
 }
 
 /// Credentials for etcd's password authentication. `Debug` output omits the password.
 #[derive(Clone)]
-pub struct User {
+pub struct EtcdCredentials {
     pub name: String,
     pub password: String,
 }
 
-impl std::fmt::Debug for User {
+impl std::fmt::Debug for EtcdCredentials {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("User")
             .field("name", &self.name)
@@ -54,8 +54,8 @@ impl std::fmt::Debug for User {
 }
 
 /// Connects to the member. Returns the normalized URL and the channel.
-pub async fn open(connection: &Connection) -> Result<(String, Channel), MemberError> {
-    let url = url_of(connection)?;
+pub async fn open(connection: &ConnectionConfig) -> Result<(String, Channel), MemberError> {
+    let url = endpoint_url(connection)?;
     let endpoint_error = |problem: String| MemberError::Endpoint {
         endpoint: connection.endpoint.clone(),
         problem,
@@ -64,17 +64,17 @@ pub async fn open(connection: &Connection) -> Result<(String, Channel), MemberEr
         .map_err(|error| endpoint_error(error.to_string()))?
         // Some requests take minutes. Without keepalives, a power loss on the member would go
         // unnoticed until they time out.
-        .http2_keep_alive_interval(ALIVE_EVERY)
-        .keep_alive_timeout(ALIVE_WITHIN)
-        .max_frame_size(FRAME_BYTES)
+        .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
+        .keep_alive_timeout(KEEPALIVE_TIMEOUT)
+        .max_frame_size(MAX_FRAME_BYTES)
         .initial_stream_window_size(WINDOW_BYTES)
         // Leave room for other responses while a stream is not being read.
         .initial_connection_window_size(2 * WINDOW_BYTES);
     if url.starts_with("https://") {
-        let (config, trust) = tls(connection).await?;
+        let (config, trust) = load_tls_config(connection).await?;
         endpoint = endpoint
             .tls_config_with_verifier(config, Arc::new(trust))
-            .map_err(|error| endpoint_error(causes(&error)))?;
+            .map_err(|error| endpoint_error(format_error_chain(&error)))?;
     }
     // The timeout covers the TLS handshake, because a frozen member still accepts connections.
     let connecting = endpoint.connect_with_connector(BufferedConnector::new(DIAL_TIMEOUT));
@@ -87,25 +87,29 @@ pub async fn open(connection: &Connection) -> Result<(String, Channel), MemberEr
         })?
         .map_err(|error| MemberError::Dial {
             endpoint: url.clone(),
-            problem: format!("{}{}", causes(&error), hint(&url, &error)),
+            problem: format!(
+                "{}{}",
+                format_error_chain(&error),
+                handshake_hint(&url, &error)
+            ),
             refused: is_refused(&error),
         })?;
     Ok((url, channel))
 }
 
 fn is_refused(error: &(dyn std::error::Error + 'static)) -> bool {
-    is_io(error, &[io::ErrorKind::ConnectionRefused])
+    has_io_error_kind(error, &[io::ErrorKind::ConnectionRefused])
 }
 
 /// Suggests a likely cause for a failed TLS handshake.
-fn hint(url: &str, error: &(dyn std::error::Error + 'static)) -> &'static str {
+fn handshake_hint(url: &str, error: &(dyn std::error::Error + 'static)) -> &'static str {
     use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
-    let text = causes(error);
+    let text = format_error_chain(error);
     let is_other = text.contains("InvalidContentType");
     if text.contains("UnknownIssuer") {
         "; the server certificate is not signed by any CA in the --cacert file"
     } else if url.starts_with("https://")
-        && (is_other || is_io(error, &[UnexpectedEof, ConnectionReset, BrokenPipe]))
+        && (is_other || has_io_error_kind(error, &[UnexpectedEof, ConnectionReset, BrokenPipe]))
     {
         "; if the member does not use TLS, specify an http:// endpoint"
     } else {
@@ -113,7 +117,7 @@ fn hint(url: &str, error: &(dyn std::error::Error + 'static)) -> &'static str {
     }
 }
 
-fn is_io(error: &(dyn std::error::Error + 'static), kinds: &[io::ErrorKind]) -> bool {
+fn has_io_error_kind(error: &(dyn std::error::Error + 'static), kinds: &[io::ErrorKind]) -> bool {
     std::iter::successors(Some(error), |error| error.source()).any(|error| {
         let error = error.downcast_ref::<io::Error>();
         error.is_some_and(|error| kinds.contains(&error.kind()))
@@ -121,7 +125,7 @@ fn is_io(error: &(dyn std::error::Error + 'static), kinds: &[io::ErrorKind]) -> 
 }
 
 /// Returns the endpoint as a URL. The scheme defaults to https if a certificate is configured.
-fn url_of(connection: &Connection) -> Result<String, MemberError> {
+fn endpoint_url(connection: &ConnectionConfig) -> Result<String, MemberError> {
     let wrong = |problem: &str| MemberError::Endpoint {
         endpoint: connection.endpoint.clone(),
         problem: problem.into(),
@@ -148,7 +152,9 @@ fn url_of(connection: &Connection) -> Result<String, MemberError> {
 }
 
 /// Loads the client identity and the server certificate verifier.
-async fn tls(connection: &Connection) -> Result<(ClientTlsConfig, Trust), MemberError> {
+async fn load_tls_config(
+    connection: &ConnectionConfig,
+) -> Result<(ClientTlsConfig, GoCompatibleVerifier), MemberError> {
     let wrong = |problem: &str| MemberError::Endpoint {
         endpoint: connection.endpoint.clone(),
         problem: problem.into(),
@@ -164,13 +170,14 @@ async fn tls(connection: &Connection) -> Result<(ClientTlsConfig, Trust), Member
         path: ca.clone(),
         source: io::Error::new(io::ErrorKind::InvalidData, problem),
     };
-    let trust = Trust::new(read(ca, read_certificates).await?).map_err(unusable)?;
+    let trust = GoCompatibleVerifier::new(read_with_timeout(ca, read_certificates).await?)
+        .map_err(unusable)?;
     let config = ClientTlsConfig::new();
     let config = match (&connection.cert_file, &connection.key_file) {
         (Some(cert), Some(key)) => {
-            let cert = read(cert, read_client_certificate).await?;
+            let cert = read_with_timeout(cert, read_client_certificate).await?;
             let own = cert.clone();
-            let key = read(key, move |path| read_client_key(path, &own)).await?;
+            let key = read_with_timeout(key, move |path| read_client_key(path, &own)).await?;
             config.identity(Identity::from_pem(cert, key))
         }
         (None, None) => config,
@@ -181,7 +188,7 @@ async fn tls(connection: &Connection) -> Result<(ClientTlsConfig, Trust), Member
 
 /// Reads a certificate or key on a blocking thread, because the file may be a pipe or on a hung
 /// disk.
-async fn read<T: Send + 'static>(
+async fn read_with_timeout<T: Send + 'static>(
     path: &Path,
     how: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
 ) -> Result<T, MemberError> {
@@ -199,7 +206,7 @@ async fn read<T: Send + 'static>(
 }
 
 /// Formats an error with all its sources, because tonic's own message is just "transport error".
-pub fn causes(error: &dyn std::error::Error) -> String {
+pub fn format_error_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {
@@ -217,23 +224,23 @@ mod tests {
     use super::*;
 
     fn url(endpoint: &str, ca: bool) -> Result<String, String> {
-        url_of(&Connection {
+        endpoint_url(&ConnectionConfig {
             endpoint: endpoint.into(),
             ca_file: ca.then(|| "ca.crt".into()),
-            ..Connection::default()
+            ..ConnectionConfig::default()
         })
         .map_err(|error| error.to_string())
     }
 
     #[test]
-    fn a_bare_address_is_https_when_there_are_certificates() {
+    fn bare_address_uses_https_with_certificates() {
         assert_eq!(url("10.0.0.1:2379", false).unwrap(), "http://10.0.0.1:2379");
         assert_eq!(url("10.0.0.1:2379", true).unwrap(), "https://10.0.0.1:2379");
         assert_eq!(url("http://a:1", true).unwrap(), "http://a:1");
     }
 
     #[test]
-    fn a_wrong_endpoint_is_told_with_what_is_expected() {
+    fn invalid_endpoint_error_says_what_is_expected() {
         assert!(
             url("", false)
                 .unwrap_err()
@@ -252,8 +259,8 @@ mod tests {
     }
 
     #[test]
-    fn a_password_does_not_show_in_debug_output() {
-        let user = User {
+    fn debug_output_omits_password() {
+        let user = EtcdCredentials {
             name: "root".into(),
             password: "secret".into(),
         };

@@ -48,7 +48,7 @@ pub enum MemberError {
         endpoint: String,
         remaining_bytes: u64,
     },
-    #[error("{endpoint} returned an error: {} ({:?}){}", .status.message(), .status.code(), hint_to_user(.status.message()))]
+    #[error("{endpoint} returned an error: {} ({:?}){}", .status.message(), .status.code(), auth_hint(.status.message()))]
     Refused {
         endpoint: String,
         status: Box<tonic::Status>,
@@ -64,7 +64,7 @@ impl MemberError {
 
     /// Returns true if the request timed out, so the member may merely be slow.
     #[must_use]
-    pub fn is_silence(&self) -> bool {
+    pub fn is_timeout(&self) -> bool {
         matches!(
             self,
             MemberError::NoAnswer { .. } | MemberError::Stalled { .. }
@@ -88,36 +88,36 @@ impl MemberError {
 
     #[must_use]
     pub fn is_full_disk(&self) -> bool {
-        self.answers("no space left on device")
+        self.message_contains("no space left on device")
     }
 
     /// Returns true if the cluster rejects a new member because an existing one is disconnected or
     /// connected too recently (etcd-io/etcd: `api/v3rpc/rpctypes/error.go`).
     #[must_use]
-    pub fn is_of_unhealthy_cluster(&self) -> bool {
-        self.answers("etcdserver: unhealthy cluster")
+    pub fn is_unhealthy_cluster(&self) -> bool {
+        self.message_contains("etcdserver: unhealthy cluster")
     }
 
     /// Returns true if authentication is enabled and no user was given (`ErrGRPCUserEmpty`).
     #[must_use]
     pub fn needs_user(&self) -> bool {
-        self.answers("etcdserver: user name is empty")
+        self.message_contains("etcdserver: user name is empty")
     }
 
     /// Returns true if the user is unknown or the password is wrong (`ErrGRPCAuthFailed`).
     #[must_use]
     pub fn is_wrong_password(&self) -> bool {
-        self.answers("etcdserver: authentication failed")
+        self.message_contains("etcdserver: authentication failed")
     }
 
-    fn answers(&self, text: &str) -> bool {
+    fn message_contains(&self, text: &str) -> bool {
         matches!(self, MemberError::Refused { status, .. } if status.message().contains(text))
     }
 }
 
 /// Suggests why a member closed the connection. With TLS 1.3, a server rejects a client certificate
 /// after the handshake, so the client sees only a broken connection.
-pub(crate) fn hint(endpoint: &str, had_certificate: bool) -> &'static str {
+pub(crate) fn closed_connection_hint(endpoint: &str, had_certificate: bool) -> &'static str {
     match (endpoint.starts_with("https://"), had_certificate) {
         (false, _) => "; if the member uses TLS, specify an https:// endpoint and --cacert",
         (true, false) => "; if the member requires a client certificate, use --cert and --key",
@@ -129,7 +129,7 @@ pub(crate) fn hint(endpoint: &str, had_certificate: bool) -> &'static str {
 }
 
 /// Suggests a fix for an authentication error (etcd-io/etcd: `api/v3rpc/rpctypes/error.go`).
-fn hint_to_user(message: &str) -> &'static str {
+fn auth_hint(message: &str) -> &'static str {
     // Without --user, the common name of the client certificate is the user.
     const UNKNOWN: [&str; 3] = [
         "user name is empty",

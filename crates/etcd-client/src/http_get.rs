@@ -1,6 +1,6 @@
 //! Fetches the HTTP (non-gRPC) endpoints of a member.
 
-use super::channel::{Connection, DIAL_TIMEOUT, causes, open};
+use super::channel::{ConnectionConfig, DIAL_TIMEOUT, format_error_chain, open};
 use super::error::MemberError;
 use http_body_util::{BodyExt, Limited};
 use hyper::body::{Body, Bytes};
@@ -17,9 +17,9 @@ const MAX_BYTES: usize = 16 << 20;
 type AnyError = Box<dyn Error + Send + Sync>;
 
 /// Fetches `path` from the connection's endpoint.
-pub(super) async fn get(connection: &Connection, path: &str) -> Result<Bytes, MemberError> {
+pub(super) async fn get(connection: &ConnectionConfig, path: &str) -> Result<Bytes, MemberError> {
     let within = DIAL_TIMEOUT;
-    let answer = tokio::time::timeout(within, bytes(connection, path)).await;
+    let answer = tokio::time::timeout(within, fetch(connection, path)).await;
     answer.map_err(|_| MemberError::NoAnswer {
         endpoint: connection.endpoint.clone(),
         what: "an HTTP request",
@@ -27,15 +27,15 @@ pub(super) async fn get(connection: &Connection, path: &str) -> Result<Bytes, Me
     })?
 }
 
-async fn bytes(connection: &Connection, path: &str) -> Result<Bytes, MemberError> {
+async fn fetch(connection: &ConnectionConfig, path: &str) -> Result<Bytes, MemberError> {
     let (url, mut channel) = open(connection).await?;
     let failed = |error: &dyn Error| MemberError::Endpoint {
         endpoint: connection.endpoint.clone(),
-        problem: format!("cannot read {path}: {}", causes(error)),
+        problem: format!("cannot read {path}: {}", format_error_chain(error)),
     };
     let text = if let Some(address) = url.strip_prefix("http://") {
         // Without TLS, etcd accepts HTTP/2 only for gRPC (`server/embed/serve.go`).
-        plain(address.trim_end_matches('/'), path).await
+        fetch_http1(address.trim_end_matches('/'), path).await
     } else {
         let request = http::Request::get(format!("{}{path}", url.trim_end_matches('/')));
         let request = request.body(tonic::body::Body::empty());
@@ -44,24 +44,24 @@ async fn bytes(connection: &Connection, path: &str) -> Result<Bytes, MemberError
             .await
             .map_err(|error| failed(&error))?;
         let answer = channel.call(request).await;
-        body(answer.map_err(|error| failed(&error))?).await
+        read_body(answer.map_err(|error| failed(&error))?).await
     };
     text.map_err(|error| failed(&*error))
 }
 
-async fn plain(address: &str, path: &str) -> Result<Bytes, AnyError> {
+async fn fetch_http1(address: &str, path: &str) -> Result<Bytes, AnyError> {
     let stream = TcpStream::connect(address).await?;
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
     let request = http::Request::get(path).header(http::header::HOST, address);
     let request = request.body(http_body_util::Empty::<Bytes>::new())?;
-    let asked = async { body(sender.send_request(request).await?).await };
+    let asked = async { read_body(sender.send_request(request).await?).await };
     tokio::select! {
         text = asked => text,
         ended = connection => Err(ended.err().map_or("the connection was closed".into(), Into::into)),
     }
 }
 
-async fn body<B: Body>(answer: http::Response<B>) -> Result<Bytes, AnyError>
+async fn read_body<B: Body>(answer: http::Response<B>) -> Result<Bytes, AnyError>
 where
     B::Error: Into<AnyError>,
 {

@@ -29,9 +29,11 @@ impl MemberClient {
         let mut client = client.max_decoding_message_size(MAX_RESPONSE_BYTES);
         let answer = client.range(self.request(range, REQUEST_TIMEOUT));
         let answer = self
-            .answered("a read request", REQUEST_TIMEOUT, answer)
+            .await_response("a read request", REQUEST_TIMEOUT, answer)
             .await?;
-        let found = answer.map_err(|status| self.refused(status))?.into_inner();
+        let found = answer
+            .map_err(|status| self.map_status(status))?
+            .into_inner();
         let decoded = found
             .kvs
             .first()
@@ -72,10 +74,10 @@ impl MemberClient {
         let mut client = KvClient::new(self.channel.clone());
         let answer = client.txn(self.request(txn, REQUEST_TIMEOUT));
         let answer = self
-            .answered("a write request", REQUEST_TIMEOUT, answer)
+            .await_response("a write request", REQUEST_TIMEOUT, answer)
             .await?;
         Ok(answer
-            .map_err(|status| self.refused(status))?
+            .map_err(|status| self.map_status(status))?
             .into_inner()
             .succeeded)
     }

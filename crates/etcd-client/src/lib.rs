@@ -22,19 +22,19 @@ pub mod v2_api;
 pub mod watch;
 
 pub use alarm::{Alarm, AlarmKind};
-pub use channel::{Connection, User};
-use channel::{DIAL_TIMEOUT, causes, open};
+pub use channel::{ConnectionConfig, EtcdCredentials};
+use channel::{DIAL_TIMEOUT, format_error_chain, open};
 pub use error::MemberError;
-use error::{STALL_TIMEOUT, hint};
-pub use metrics::{Metrics, local_metrics, peer_metrics};
-pub use peer_api::client_urls_of_peer;
+use error::{STALL_TIMEOUT, closed_connection_hint};
+pub use metrics::{MemberMetrics, local_metrics, peer_metrics};
+pub use peer_api::fetch_peer_client_urls;
 use prost::Message;
 use std::time::Duration;
-pub use tls::verifier::Trust;
+pub use tls::verifier::GoCompatibleVerifier;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::Channel;
 use tonic::{Code, Request, TimeoutExpired};
-pub use url::host_of;
+pub use url::parse_url_host;
 
 #[allow(missing_docs, unreachable_pub, clippy::all)]
 mod api {
@@ -46,11 +46,11 @@ use api::kv_client::KvClient;
 use api::maintenance_client::MaintenanceClient;
 
 const AUTH_NOT_ENABLED: &str = "etcdserver: authentication is not enabled";
-const ANSWER_GRACE: Duration = Duration::from_secs(1);
+const RESPONSE_GRACE_PERIOD: Duration = Duration::from_secs(1);
 /// A cluster with a quorum answers a linearizable read much faster than this.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 /// The limit on consecutive empty snapshot chunks. A member whose disk failed sends them forever.
-const MAX_EMPTY_PIECES: u32 = 64;
+const MAX_EMPTY_CHUNKS: u32 = 64;
 /// A member hashes a few hundred MB per second and responds only when it is done.
 const HASH_TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -64,7 +64,7 @@ pub struct HashKv {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Status {
+pub struct MemberStatus {
     pub member_id: u64,
     pub cluster_id: u64,
     pub version: String,
@@ -87,7 +87,7 @@ pub struct Status {
 
 /// An entry in the cluster's member list.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Peer {
+pub struct MemberListEntry {
     pub id: u64,
     /// Empty until the member has started.
     pub name: String,
@@ -98,7 +98,7 @@ pub struct Peer {
 }
 
 #[derive(Debug)]
-pub enum HashKvAnswer {
+pub enum HashKvOutcome {
     Hash(HashKv),
     /// The member has compacted its history beyond the requested revision.
     Compacted,
@@ -110,14 +110,14 @@ pub enum HashKvAnswer {
 pub struct MemberClient {
     endpoint: String,
     channel: Channel,
-    user: Option<User>,
+    user: Option<EtcdCredentials>,
     token: Option<MetadataValue<Ascii>>,
     had_certificate: bool,
 }
 
 impl MemberClient {
     /// Connects, and authenticates if a user is given.
-    pub async fn connect(connection: &Connection) -> Result<Self, MemberError> {
+    pub async fn connect(connection: &ConnectionConfig) -> Result<Self, MemberError> {
         let (url, channel) = open(connection).await?;
         let mut member = MemberClient {
             endpoint: url,
@@ -139,9 +139,9 @@ impl MemberClient {
 
     /// Requests the member's hash of its records up to `revision`. The member does not write while
     /// it computes the hash.
-    pub async fn hash_kv(&self, revision: i64) -> Result<HashKvAnswer, MemberError> {
+    pub async fn hash_kv(&self, revision: i64) -> Result<HashKvOutcome, MemberError> {
         let request = || self.request(api::HashKvRequest { revision }, HASH_TIMEOUT);
-        let mut answer = self.ask_for_hash(request()).await?;
+        let mut answer = self.send_hash_kv(request()).await?;
         // Tokens expire after five minutes by default (`--auth-token-ttl`), and a backup can take
         // longer than that to reach this comparison.
         let is_forgotten = matches!(&answer, Err(status) if status.code() == Code::Unauthenticated);
@@ -150,12 +150,12 @@ impl MemberClient {
             if let Some(token) = self.authenticate(user).await? {
                 request.metadata_mut().insert("token", token);
             }
-            answer = self.ask_for_hash(request).await?;
+            answer = self.send_hash_kv(request).await?;
         }
         match answer {
             Ok(response) => {
                 let response = response.into_inner();
-                Ok(HashKvAnswer::Hash(HashKv {
+                Ok(HashKvOutcome::Hash(HashKv {
                     hash: response.hash,
                     compact_revision: response.compact_revision,
                     member_id: response.header.unwrap_or_default().member_id,
@@ -163,35 +163,35 @@ impl MemberClient {
             }
             Err(status) if status.code() == Code::OutOfRange => {
                 if status.message().contains("compacted") {
-                    Ok(HashKvAnswer::Compacted)
+                    Ok(HashKvOutcome::Compacted)
                 } else {
-                    Ok(HashKvAnswer::Future)
+                    Ok(HashKvOutcome::Future)
                 }
             }
-            Err(status) => Err(self.refused(status)),
+            Err(status) => Err(self.map_status(status)),
         }
     }
 
-    async fn ask_for_hash(
+    async fn send_hash_kv(
         &self,
         request: Request<api::HashKvRequest>,
     ) -> Result<Result<tonic::Response<api::HashKvResponse>, tonic::Status>, MemberError> {
         let mut client = MaintenanceClient::new(self.channel.clone());
         let answer = client.hash_kv(request);
-        self.answered("the HashKV request", HASH_TIMEOUT, answer)
+        self.await_response("the HashKV request", HASH_TIMEOUT, answer)
             .await
     }
 
-    pub async fn status(&self) -> Result<Status, MemberError> {
+    pub async fn status(&self) -> Result<MemberStatus, MemberError> {
         let request = self.request(api::StatusRequest {}, DIAL_TIMEOUT);
         let mut client = MaintenanceClient::new(self.channel.clone());
         let response = self
-            .answered("the status request", DIAL_TIMEOUT, client.status(request))
+            .await_response("the status request", DIAL_TIMEOUT, client.status(request))
             .await?
-            .map_err(|status| self.refused(status))?
+            .map_err(|status| self.map_status(status))?
             .into_inner();
         let header = response.header.unwrap_or_default();
-        Ok(Status {
+        Ok(MemberStatus {
             member_id: header.member_id,
             cluster_id: header.cluster_id,
             version: response.version,
@@ -210,7 +210,7 @@ impl MemberClient {
     }
 
     /// Returns this member's view of the member list, which may be stale.
-    pub async fn members(&self) -> Result<Vec<Peer>, MemberError> {
+    pub async fn members(&self) -> Result<Vec<MemberListEntry>, MemberError> {
         let request = self.request(
             api::MemberListRequest {
                 linearizable: false,
@@ -219,19 +219,23 @@ impl MemberClient {
         );
         let mut client = ClusterClient::new(self.channel.clone());
         let response = self
-            .answered(
+            .await_response(
                 "the member list request",
                 DIAL_TIMEOUT,
                 client.member_list(request),
             )
             .await?
-            .map_err(|status| self.refused(status))?
+            .map_err(|status| self.map_status(status))?
             .into_inner();
-        Ok(response.members.into_iter().map(peer).collect())
+        Ok(response
+            .members
+            .into_iter()
+            .map(member_from_proto)
+            .collect())
     }
 
     /// Reads the current revision linearizably. Returns `None` if no quorum responds within 2 s.
-    pub async fn agreed_revision(&self) -> Result<Option<i64>, MemberError> {
+    pub async fn linearizable_revision(&self) -> Result<Option<i64>, MemberError> {
         let request = api::RangeRequest {
             key: b"\0".to_vec(),
             limit: 1,
@@ -248,24 +252,27 @@ impl MemberClient {
             }
             Ok(Err(status)) => match status.code() {
                 Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled => Ok(None),
-                _ => Err(self.refused(status)),
+                _ => Err(self.map_status(status)),
             },
             Err(_) => Ok(None),
         }
     }
 
-    /// Like [`Self::agreed_revision`], but sends no request if `status` shows no leader, because
+    /// Like [`Self::linearizable_revision`], but sends no request if `status` shows no leader, because
     /// etcd would count its failure toward an alert.
-    pub async fn agreed_revision_given(&self, status: &Status) -> Result<Option<i64>, MemberError> {
+    pub async fn linearizable_revision_if_leader_known(
+        &self,
+        status: &MemberStatus,
+    ) -> Result<Option<i64>, MemberError> {
         match status.leader {
             0 => Ok(None),
-            _ => self.agreed_revision().await,
+            _ => self.linearizable_revision().await,
         }
     }
 
     /// Performs a serializable read, which needs no quorum. Returns `None` if the key does not
     /// exist.
-    pub async fn own_value(&self, key: &str) -> Result<Option<Vec<u8>>, MemberError> {
+    pub async fn get_serializable(&self, key: &str) -> Result<Option<Vec<u8>>, MemberError> {
         let request = api::RangeRequest {
             key: key.into(),
             limit: 1,
@@ -276,7 +283,9 @@ impl MemberClient {
         let request = self.request(request, QUORUM_TIMEOUT);
         let mut client = KvClient::new(self.channel.clone());
         let answer = client.range(request).await;
-        let answer = answer.map_err(|status| self.refused(status))?.into_inner();
+        let answer = answer
+            .map_err(|status| self.map_status(status))?
+            .into_inner();
         let found = answer.kvs.first();
         let found = found.and_then(|encoded| api::KeyValue::decode(encoded.as_slice()).ok());
         Ok(found.map(|found| found.value))
@@ -295,7 +304,7 @@ impl MemberClient {
             .map_err(|_| MemberError::Stalled {
                 endpoint: self.endpoint.clone(),
             })?
-            .map_err(|status| self.refused(status))?;
+            .map_err(|status| self.map_status(status))?;
         Ok(SnapshotStream {
             endpoint: self.endpoint.clone(),
             pieces: response.into_inner(),
@@ -304,13 +313,13 @@ impl MemberClient {
     }
 
     /// Waits slightly longer than the request's own deadline, in case the connection is dead.
-    async fn answered<T>(
+    async fn await_response<T>(
         &self,
         what: &'static str,
         within: Duration,
         request: impl Future<Output = Result<T, tonic::Status>>,
     ) -> Result<Result<T, tonic::Status>, MemberError> {
-        match tokio::time::timeout(within + ANSWER_GRACE, request).await {
+        match tokio::time::timeout(within + RESPONSE_GRACE_PERIOD, request).await {
             Ok(answer) if !answer.as_ref().is_err_and(is_timeout) => Ok(answer),
             _ => Err(MemberError::NoAnswer {
                 endpoint: self.endpoint.clone(),
@@ -335,7 +344,10 @@ impl MemberClient {
 
     /// Returns `None` if authentication is disabled. Like etcd's own client (`getToken` in
     /// `client/v3/client.go`), this one then continues without a token.
-    async fn authenticate(&self, user: &User) -> Result<Option<MetadataValue<Ascii>>, MemberError> {
+    async fn authenticate(
+        &self,
+        user: &EtcdCredentials,
+    ) -> Result<Option<MetadataValue<Ascii>>, MemberError> {
         let request = api::AuthenticateRequest {
             name: user.name.clone(),
             password: user.password.clone(),
@@ -343,11 +355,11 @@ impl MemberClient {
         let request = self.request(request, DIAL_TIMEOUT);
         let mut client = AuthClient::new(self.channel.clone());
         let answer = client.authenticate(request);
-        let answer = self.answered("the authentication request", DIAL_TIMEOUT, answer);
+        let answer = self.await_response("the authentication request", DIAL_TIMEOUT, answer);
         let token = match answer.await? {
             Ok(response) => response.into_inner().token,
             Err(status) if status.message().contains(AUTH_NOT_ENABLED) => return Ok(None),
-            Err(status) => return Err(self.refused(status)),
+            Err(status) => return Err(self.map_status(status)),
         };
         token.parse().map(Some).map_err(|_| MemberError::Endpoint {
             endpoint: self.endpoint.clone(),
@@ -355,9 +367,9 @@ impl MemberClient {
         })
     }
 
-    fn refused(&self, status: tonic::Status) -> MemberError {
-        let hint = hint(&self.endpoint, self.had_certificate);
-        refused(&self.endpoint, hint, status)
+    fn map_status(&self, status: tonic::Status) -> MemberError {
+        let hint = closed_connection_hint(&self.endpoint, self.had_certificate);
+        status_to_error(&self.endpoint, hint, status)
     }
 }
 
@@ -366,8 +378,8 @@ fn quota_bytes(quota: i64) -> u64 {
     quota.try_into().unwrap_or(u64::MAX)
 }
 
-fn peer(member: api::Member) -> Peer {
-    Peer {
+fn member_from_proto(member: api::Member) -> MemberListEntry {
+    MemberListEntry {
         id: member.id,
         name: member.name,
         peer_urls: member.peer_ur_ls,
@@ -383,7 +395,7 @@ fn is_timeout(status: &tonic::Status) -> bool {
     status.code() == Code::DeadlineExceeded || causes.any(|cause| cause.is::<TimeoutExpired>())
 }
 
-fn refused(endpoint: &str, hint: &'static str, status: tonic::Status) -> MemberError {
+fn status_to_error(endpoint: &str, hint: &'static str, status: tonic::Status) -> MemberError {
     // A status that the member sent has no source. One with a source means that the connection
     // broke.
     let source = std::error::Error::source(&status);
@@ -401,7 +413,7 @@ fn refused(endpoint: &str, hint: &'static str, status: tonic::Status) -> MemberE
     if source.is_some() {
         return MemberError::Closed {
             endpoint: endpoint.into(),
-            problem: causes(&status),
+            problem: format_error_chain(&status),
             hint,
         };
     }
@@ -428,7 +440,7 @@ impl SnapshotStream {
                 .map_err(|_| MemberError::Stalled {
                     endpoint: self.endpoint.clone(),
                 })?
-                .map_err(|status| refused(&self.endpoint, "", status))?;
+                .map_err(|status| status_to_error(&self.endpoint, "", status))?;
             let Some(piece) = piece else {
                 return Ok(None);
             };
@@ -437,7 +449,7 @@ impl SnapshotStream {
                 return Ok(Some(piece.blob));
             }
             self.empty_pieces += 1;
-            if self.empty_pieces > MAX_EMPTY_PIECES {
+            if self.empty_pieces > MAX_EMPTY_CHUNKS {
                 return Err(MemberError::EmptyPieces {
                     endpoint: self.endpoint.clone(),
                     remaining_bytes: piece.remaining_bytes,

@@ -12,9 +12,9 @@ use std::time::Duration;
 
 /// etcd responds only when it is done. Compacting millions of revisions takes minutes, as does
 /// defragmenting many GiB on a slow disk.
-const WORK_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+const MAINTENANCE_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 /// The TTL of the lease used to probe for writes, in case it cannot be revoked.
-const ATTEMPT_TTL_S: i64 = 10;
+const PROBE_LEASE_TTL_S: i64 = 10;
 
 impl MemberClient {
     /// Lists or changes alarms. Requires a quorum.
@@ -31,8 +31,9 @@ impl MemberClient {
         };
         let request = self.request(request, CHANGE_TIMEOUT);
         let mut client = MaintenanceClient::new(self.channel.clone());
-        let answer = self.answered("the alarm request", CHANGE_TIMEOUT, client.alarm(request));
-        let answer = answer.await?.map_err(|status| self.refused(status))?;
+        let answer =
+            self.await_response("the alarm request", CHANGE_TIMEOUT, client.alarm(request));
+        let answer = answer.await?.map_err(|status| self.map_status(status))?;
         Ok(answer.into_inner().alarms)
     }
 
@@ -51,7 +52,7 @@ impl MemberClient {
     }
 
     /// Disarms a member's NOSPACE alarm. etcd accepts writes again once no alarm remains.
-    pub async fn clear_no_space(&self, member_id: u64) -> Result<(), MemberError> {
+    pub async fn disarm_no_space_alarm(&self, member_id: u64) -> Result<(), MemberError> {
         let kind = api::AlarmType::Nospace.into();
         self.alarm(api::AlarmAction::Deactivate, member_id, kind)
             .await?;
@@ -66,16 +67,16 @@ impl MemberClient {
             revision,
             physical: true,
         };
-        let request = self.request(request, WORK_TIMEOUT);
+        let request = self.request(request, MAINTENANCE_TIMEOUT);
         let mut client = KvClient::new(self.channel.clone());
-        let answer = self.answered(
+        let answer = self.await_response(
             "the compaction request",
-            WORK_TIMEOUT,
+            MAINTENANCE_TIMEOUT,
             client.compact(request),
         );
         match answer.await? {
             Err(status) if !status.message().contains("has been compacted") => {
-                Err(self.refused(status))
+                Err(self.map_status(status))
             }
             _ => Ok(()),
         }
@@ -83,14 +84,14 @@ impl MemberClient {
 
     /// Defragments this member's database. The member serves almost no requests meanwhile.
     pub async fn defragment(&self) -> Result<(), MemberError> {
-        let request = self.request(api::DefragmentRequest {}, WORK_TIMEOUT);
+        let request = self.request(api::DefragmentRequest {}, MAINTENANCE_TIMEOUT);
         let mut client = MaintenanceClient::new(self.channel.clone());
-        let answer = self.answered(
+        let answer = self.await_response(
             "the defragmentation request",
-            WORK_TIMEOUT,
+            MAINTENANCE_TIMEOUT,
             client.defragment(request),
         );
-        answer.await?.map_err(|status| self.refused(status))?;
+        answer.await?.map_err(|status| self.map_status(status))?;
         Ok(())
     }
 
@@ -98,13 +99,13 @@ impl MemberClient {
     pub async fn move_leader(&self, target_id: u64) -> Result<(), MemberError> {
         let request = self.request(api::MoveLeaderRequest { target_id }, CHANGE_TIMEOUT);
         let mut client = MaintenanceClient::new(self.channel.clone());
-        let answer = self.answered(
+        let answer = self.await_response(
             "the leadership transfer request",
             CHANGE_TIMEOUT,
             client.move_leader(request),
         );
         match answer.await? {
-            Err(status) if !status.message().contains("not leader") => Err(self.refused(status)),
+            Err(status) if !status.message().contains("not leader") => Err(self.map_status(status)),
             _ => Ok(()),
         }
     }
@@ -112,18 +113,20 @@ impl MemberClient {
     /// Probes for writes by granting and revoking a lease, which changes no key or revision.
     /// Returns false if etcd is out of space, when it rejects leases just like puts (etcd-io/etcd:
     /// `server/etcdserver/apply/capped.go`).
-    pub async fn takes_writes(&self) -> Result<bool, MemberError> {
+    pub async fn accepts_writes(&self) -> Result<bool, MemberError> {
         let mut client = LeaseClient::new(self.channel.clone());
-        let ttl = api::LeaseGrantRequest { ttl: ATTEMPT_TTL_S };
+        let ttl = api::LeaseGrantRequest {
+            ttl: PROBE_LEASE_TTL_S,
+        };
         let request = self.request(ttl, CHANGE_TIMEOUT);
         let answer = client.lease_grant(request);
-        let answer = self.answered("the test write", CHANGE_TIMEOUT, answer);
+        let answer = self.await_response("the test write", CHANGE_TIMEOUT, answer);
         let id = match answer.await? {
             Ok(granted) => granted.into_inner().id,
             Err(status) if status.message().contains("database space exceeded") => {
                 return Ok(false);
             }
-            Err(status) => return Err(self.refused(status)),
+            Err(status) => return Err(self.map_status(status)),
         };
         let request = self.request(api::LeaseRevokeRequest { id }, CHANGE_TIMEOUT);
         // If this fails, the lease expires within seconds.

@@ -2,7 +2,7 @@
 
 use super::api;
 use super::api::cluster_client::ClusterClient;
-use super::{MemberClient, MemberError, Peer, peer};
+use super::{MemberClient, MemberError, MemberListEntry, member_from_proto};
 use std::time::Duration;
 use tonic::Code;
 
@@ -11,22 +11,26 @@ pub(super) const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl MemberClient {
     /// Reads the member list linearizably.
-    pub async fn agreed_members(&self) -> Result<Vec<Peer>, MemberError> {
+    pub async fn linearizable_members(&self) -> Result<Vec<MemberListEntry>, MemberError> {
         let request = self.request(
             api::MemberListRequest { linearizable: true },
             CHANGE_TIMEOUT,
         );
         let mut client = ClusterClient::new(self.channel.clone());
-        let answer = self.answered(
+        let answer = self.await_response(
             "the member list request",
             CHANGE_TIMEOUT,
             client.member_list(request),
         );
         let response = answer
             .await?
-            .map_err(|status| self.refused(status))?
+            .map_err(|status| self.map_status(status))?
             .into_inner();
-        Ok(response.members.into_iter().map(peer).collect())
+        Ok(response
+            .members
+            .into_iter()
+            .map(member_from_proto)
+            .collect())
     }
 
     /// Adds a learner and returns its ID.
@@ -37,14 +41,14 @@ impl MemberClient {
         };
         let request = self.request(request, CHANGE_TIMEOUT);
         let mut client = ClusterClient::new(self.channel.clone());
-        let answer = self.answered(
+        let answer = self.await_response(
             "the request to add a member",
             CHANGE_TIMEOUT,
             client.member_add(request),
         );
         let response = answer
             .await?
-            .map_err(|status| self.refused(status))?
+            .map_err(|status| self.map_status(status))?
             .into_inner();
         Ok(response.member.unwrap_or_default().id)
     }
@@ -52,12 +56,12 @@ impl MemberClient {
     pub async fn remove_member(&self, id: u64) -> Result<(), MemberError> {
         let request = self.request(api::MemberRemoveRequest { id }, CHANGE_TIMEOUT);
         let mut client = ClusterClient::new(self.channel.clone());
-        let answer = self.answered(
+        let answer = self.await_response(
             "the request to remove a member",
             CHANGE_TIMEOUT,
             client.member_remove(request),
         );
-        answer.await?.map_err(|status| self.refused(status))?;
+        answer.await?.map_err(|status| self.map_status(status))?;
         Ok(())
     }
 
@@ -65,7 +69,7 @@ impl MemberClient {
     pub async fn promote(&self, id: u64) -> Result<bool, MemberError> {
         let request = self.request(api::MemberPromoteRequest { id }, CHANGE_TIMEOUT);
         let mut client = ClusterClient::new(self.channel.clone());
-        let answer = self.answered(
+        let answer = self.await_response(
             "the request to promote a member",
             CHANGE_TIMEOUT,
             client.member_promote(request),
@@ -78,13 +82,13 @@ impl MemberClient {
             {
                 Ok(false)
             }
-            Err(status) => Err(self.refused(status)),
+            Err(status) => Err(self.map_status(status)),
         }
     }
 
     /// Disarms the alarms of members that are not in `members`, and returns how many there were.
     /// etcd never clears them, and a NOSPACE alarm blocks all writes.
-    pub async fn remove_alarms_of_others(&self, members: &[u64]) -> Result<usize, MemberError> {
+    pub async fn disarm_orphaned_alarms(&self, members: &[u64]) -> Result<usize, MemberError> {
         let alarms = self.alarm(api::AlarmAction::Get, 0, 0).await?;
         let mut removed = 0;
         for other in alarms

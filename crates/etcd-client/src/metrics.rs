@@ -1,9 +1,9 @@
 //! Reads the values that a member exposes only as metrics. They are served on the client port,
 //! unless `--listen-client-http-urls` reserves that port for gRPC, as k3s and RKE2 do.
 
-use super::channel::Connection;
+use super::channel::ConnectionConfig;
 use super::http_get::get;
-use super::url::host_of;
+use super::url::parse_url_host;
 use std::net::IpAddr;
 
 const QUOTA: &str = "etcd_server_quota_backend_bytes";
@@ -17,7 +17,7 @@ const SNAPSHOT: &str = "grpc_method=\"Snapshot\"";
 
 /// Selected metrics of a member. A field is `None` if the member does not report it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Metrics {
+pub struct MemberMetrics {
     pub member_id: Option<u64>,
     /// The backend quota, or `u64::MAX` if unlimited.
     pub quota_bytes: Option<u64>,
@@ -31,22 +31,30 @@ pub struct Metrics {
 
 /// Reads the metrics of the local member from `urls`, which come from its configuration, or from
 /// its client port. If there are none, every field is unknown.
-pub async fn local_metrics(connection: &Connection, urls: &[String]) -> Metrics {
-    let urls = urls.iter().map(|url| on_this_node(url));
-    first_answer(connection, urls.collect(), None).await
+pub async fn local_metrics(connection: &ConnectionConfig, urls: &[String]) -> MemberMetrics {
+    let urls = urls.iter().map(|url| local_url(url));
+    fetch_first_available(connection, urls.collect(), None).await
 }
 
 /// Reads the metrics of the member `id` at `connection`. etcd does not publish where other members
 /// serve metrics, so they are expected to be configured like the local one, which uses `urls`.
-pub async fn peer_metrics(connection: &Connection, urls: &[String], id: u64) -> Metrics {
+pub async fn peer_metrics(
+    connection: &ConnectionConfig,
+    urls: &[String],
+    id: u64,
+) -> MemberMetrics {
     let urls = urls.iter();
-    let urls = urls.filter_map(|url| on_other_node(url, &connection.endpoint));
-    first_answer(connection, urls.collect(), Some(id)).await
+    let urls = urls.filter_map(|url| remote_url(url, &connection.endpoint));
+    fetch_first_available(connection, urls.collect(), Some(id)).await
 }
 
-async fn first_answer(connection: &Connection, urls: Vec<String>, id: Option<u64>) -> Metrics {
+async fn fetch_first_available(
+    connection: &ConnectionConfig,
+    urls: Vec<String>,
+    id: Option<u64>,
+) -> MemberMetrics {
     for endpoint in urls.into_iter().chain([connection.endpoint.clone()]) {
-        let connection = Connection {
+        let connection = ConnectionConfig {
             endpoint,
             user: None,
             ..connection.clone()
@@ -54,24 +62,24 @@ async fn first_answer(connection: &Connection, urls: Vec<String>, id: Option<u64
         let Ok(text) = get(&connection, "/metrics").await else {
             continue;
         };
-        let metrics = read(&String::from_utf8_lossy(&text));
+        let metrics = parse_metrics(&String::from_utf8_lossy(&text));
         // If the peer advertises "localhost", the request reaches the local member instead.
         if id.is_none() || metrics.member_id == id {
             return metrics;
         }
     }
-    Metrics::default()
+    MemberMetrics::default()
 }
 
-fn on_this_node(url: &str) -> String {
+fn local_url(url: &str) -> String {
     url.replace("://0.0.0.0:", "://127.0.0.1:")
         .replace("://[::]:", "://[::1]:")
 }
 
 /// Replaces the host in the local listener `url` with that of `endpoint`. Returns `None` for a
 /// loopback listener.
-fn on_other_node(url: &str, endpoint: &str) -> Option<String> {
-    let host = host_of(url);
+fn remote_url(url: &str, endpoint: &str) -> Option<String> {
+    let host = parse_url_host(url);
     if host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback()) {
         return None;
     }
@@ -81,7 +89,7 @@ fn on_other_node(url: &str, endpoint: &str) -> Option<String> {
     Some(format!("{scheme}://{host}:{port}"))
 }
 
-fn read(text: &str) -> Metrics {
+fn parse_metrics(text: &str) -> MemberMetrics {
     let value = |name: &str| {
         let mut lines = text.lines();
         let value = lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))?;
@@ -106,7 +114,7 @@ fn read(text: &str) -> Metrics {
         let counts = lines.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
         counts.map(|count| count as u64).reduce(u64::saturating_add)
     };
-    Metrics {
+    MemberMetrics {
         member_id: label(MEMBER).and_then(|id| u64::from_str_radix(id, 16).ok()),
         open_snapshots: snapshots(STARTED)
             .map(|started| started.saturating_sub(snapshots(ENDED).unwrap_or_default()))
@@ -133,10 +141,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_open_snapshot_is_unknown_on_versions_that_count_only_one_listener() {
+    fn zero_snapshots_is_unknown_on_single_listener_versions() {
         let open = |version: &str, started: u32| {
             let text = format!("{VERSION}{version}\"}} 1\n{STARTED}{SNAPSHOT}}} {started}\n");
-            read(&text).open_snapshots
+            parse_metrics(&text).open_snapshots
         };
         for version in ["3.6.0", "3.6.4-k3s3", "3.6.5"] {
             assert_eq!((open(version, 0), open(version, 1)), (None, Some(1)));
@@ -147,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn other_members_are_expected_on_the_same_port_unless_it_is_bound_to_loopback() {
+    fn peers_use_same_port_unless_loopback() {
         let peer = "https://[fd00::2]:2379";
         for (url, local, remote) in [
             ("http://127.0.0.1:2381", "http://127.0.0.1:2381", None),
@@ -163,32 +171,32 @@ mod tests {
                 Some("https://[fd00::2]:9979"),
             ),
         ] {
-            assert_eq!(on_this_node(url), local);
-            assert_eq!(on_other_node(url, peer).as_deref(), remote);
+            assert_eq!(local_url(url), local);
+            assert_eq!(remote_url(url, peer).as_deref(), remote);
         }
     }
 
     #[test]
-    fn what_a_member_does_not_say_is_unknown() {
+    fn absent_metrics_are_unknown() {
         let text = "# TYPE etcd_server_quota_backend_bytes gauge\netcd_server_quota_backend_bytes 2.147483648e+09\netcd_disk_defrag_inflight 1\netcd_server_id{server_id=\"8e9e05c52164694d\"} 1\n";
-        let all = Metrics {
+        let all = MemberMetrics {
             member_id: Some(0x8e9e_05c5_2164_694d),
             quota_bytes: Some(2 << 30),
             is_defragmenting: Some(true),
             open_snapshots: None,
             connected_peers: Vec::new(),
         };
-        assert_eq!(read(text), all);
+        assert_eq!(parse_metrics(text), all);
         assert_eq!(
-            read("etcd_server_quota_backend_bytes_more 1\n\0"),
-            Metrics::default()
+            parse_metrics("etcd_server_quota_backend_bytes_more 1\n\0"),
+            MemberMetrics::default()
         );
-        let none = read("etcd_server_quota_backend_bytes -1");
+        let none = parse_metrics("etcd_server_quota_backend_bytes -1");
         assert_eq!(none.quota_bytes, Some(u64::MAX));
     }
 
     #[test]
-    fn a_snapshot_is_open_until_it_has_ended_in_any_way() {
+    fn snapshot_is_open_until_handled_with_any_code() {
         let text = |started: u32| {
             format!(
                 r#"grpc_server_handled_total{{grpc_code="Canceled",grpc_method="Snapshot",grpc_type="server_stream"}} 1
@@ -198,7 +206,7 @@ grpc_server_started_total{{grpc_method="Snapshot",grpc_type="server_stream"}} {s
 "#
             )
         };
-        assert_eq!(read(&text(3)).open_snapshots, Some(0));
-        assert_eq!(read(&text(4)).open_snapshots, Some(1));
+        assert_eq!(parse_metrics(&text(3)).open_snapshots, Some(0));
+        assert_eq!(parse_metrics(&text(4)).open_snapshots, Some(1));
     }
 }

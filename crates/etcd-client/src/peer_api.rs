@@ -1,7 +1,7 @@
 //! Reads the member list that etcd serves on its peer URLs (etcd-io/etcd:
 //! `server/etcdserver/api/etcdhttp/peer.go`).
 
-use super::channel::Connection;
+use super::channel::ConnectionConfig;
 use super::http_get::get;
 use etcd_file::membership::StoredMember;
 
@@ -9,11 +9,11 @@ use etcd_file::membership::StoredMember;
 ///
 /// TLS URLs are skipped, because the member may accept only peer certificates and would log each
 /// rejected attempt.
-pub async fn client_urls_of_peer(peer_url: &str) -> Vec<String> {
+pub async fn fetch_peer_client_urls(peer_url: &str) -> Vec<String> {
     if !peer_url.starts_with("http://") {
         return Vec::new();
     }
-    let connection = Connection {
+    let connection = ConnectionConfig {
         endpoint: peer_url.into(),
         ca_file: None,
         cert_file: None,

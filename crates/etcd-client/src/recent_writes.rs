@@ -8,7 +8,7 @@ use std::time::Duration;
 
 /// The time limit for reading changes. If there are too many to read in this time, the backup is
 /// stale.
-const READ_WITHIN: Duration = Duration::from_secs(30);
+const REPLAY_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl MemberClient {
     /// Returns true if all changes after `since`, up to `until`, are deletions. Returns false if
@@ -18,35 +18,35 @@ impl MemberClient {
             return Ok(since == until);
         }
         let is_deletion = |event: &api::Event| event.r#type() == EventType::Delete;
-        self.all_changes(since.saturating_add(1), until, is_deletion)
+        self.all_changes_match(since.saturating_add(1), until, is_deletion)
             .await
     }
 
     /// Returns true if `revision` changed several keys, as a prefix deletion does.
-    pub async fn has_several_changes(&self, revision: i64) -> Result<bool, MemberError> {
+    pub async fn changed_multiple_keys(&self, revision: i64) -> Result<bool, MemberError> {
         let mut keys = 0;
         let count = |event: &api::Event| {
-            keys += u64::from(revision_of(event) == Some(revision));
+            keys += u64::from(event_revision(event) == Some(revision));
             true
         };
-        self.all_changes(revision, revision, count).await?;
+        self.all_changes_match(revision, revision, count).await?;
         Ok(keys > 1)
     }
 
     /// Returns true if etcd still has all events in `first..=last` and each satisfies the
     /// predicate, which may also see some later events.
-    async fn all_changes(
+    async fn all_changes_match(
         &self,
         first: i64,
         last: i64,
         is_like_this: impl FnMut(&api::Event) -> bool,
     ) -> Result<bool, MemberError> {
         let reading = self.read_changes(first, last, is_like_this);
-        let read = tokio::time::timeout(READ_WITHIN, reading).await;
+        let read = tokio::time::timeout(REPLAY_TIMEOUT, reading).await;
         read.map_err(|_| MemberError::NoAnswer {
             endpoint: self.endpoint.clone(),
             what: "the request for recent changes",
-            within: READ_WITHIN,
+            within: REPLAY_TIMEOUT,
         })?
     }
 
@@ -67,7 +67,7 @@ impl MemberClient {
             if !response.events.iter().all(&mut is_like_this) {
                 return Ok(false);
             }
-            let reached = response.events.last().and_then(revision_of);
+            let reached = response.events.last().and_then(event_revision);
             if !response.fragment && reached >= Some(last) {
                 return Ok(true);
             }
@@ -75,7 +75,7 @@ impl MemberClient {
     }
 }
 
-fn revision_of(event: &api::Event) -> Option<i64> {
+fn event_revision(event: &api::Event) -> Option<i64> {
     let record = api::KeyValue::decode(event.kv.clone()).ok()?;
     Some(record.mod_revision)
 }

@@ -1,31 +1,31 @@
 //! Queries the v2 API, which etcd 3.5 and earlier serve with `--enable-v2` (etcd-io/etcd:
 //! `server/etcdserver/api/v2http/client.go`).
 
-use super::channel::Connection;
+use super::channel::ConnectionConfig;
 use super::http_get::get;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
 #[derive(Deserialize)]
-struct Answer {
-    node: Root,
+struct KeysResponse {
+    node: RootNode,
 }
 
 #[derive(Deserialize)]
-struct Root {
+struct RootNode {
     #[serde(default)]
     nodes: Vec<IgnoredAny>,
 }
 
 /// Returns true if the member has v2 keys. Returns false if the API is disabled or listing is
 /// denied.
-pub async fn has_v2_keys(connection: &Connection) -> bool {
+pub async fn has_v2_keys(connection: &ConnectionConfig) -> bool {
     let answer = get(connection, "/v2/keys/").await;
     answer.is_ok_and(|text| has_keys(&text))
 }
 
 fn has_keys(text: &[u8]) -> bool {
-    serde_json::from_slice::<Answer>(text).is_ok_and(|answer| !answer.node.nodes.is_empty())
+    serde_json::from_slice::<KeysResponse>(text).is_ok_and(|answer| !answer.node.nodes.is_empty())
 }
 
 #[cfg(test)]
@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_empty_store_has_no_nodes() {
+    fn has_keys_requires_nodes() {
         let one = r#"{"action":"get","node":{"dir":true,"nodes":[{"key":"/a","value":"1","modifiedIndex":4}]}}"#;
         assert!(has_keys(one.as_bytes()));
         for none in [

@@ -12,7 +12,7 @@ use super::api::lease_client::LeaseClient;
 use super::api::watch_client::WatchClient;
 use super::api::watch_request::RequestUnion;
 use super::channel::DIAL_TIMEOUT;
-use super::{MemberClient, MemberError, QUORUM_TIMEOUT, api, refused};
+use super::{MemberClient, MemberError, QUORUM_TIMEOUT, api, status_to_error};
 use change_log::{InvalidEvent, MAX_RECORD_BYTES, WatchResponse, WatchedChange};
 use jiff::Timestamp;
 use tokio::sync::mpsc;
@@ -41,14 +41,14 @@ pub enum WatchError {
 }
 
 /// The responses of a watch. Dropping it cancels the watch.
-pub(super) struct Responses {
+pub(super) struct WatchStream {
     endpoint: String,
     stream: tonic::Streaming<api::WatchResponse>,
     /// HTTP/2 resets a stream only after both of its directions have been dropped.
     _requests: mpsc::Sender<api::WatchRequest>,
 }
 
-impl Responses {
+impl WatchStream {
     pub(super) async fn next(&mut self) -> Result<api::WatchResponse, WatchError> {
         match self.stream.message().await {
             Ok(Some(response)) if response.compact_revision > 0 => Err(WatchError::Compacted),
@@ -59,34 +59,34 @@ impl Responses {
             Ok(None) => Err(WatchError::Canceled("the stream ended".into())),
             // tonic reports a message above the size limit with this code.
             Err(status) if status.code() == Code::OutOfRange => Err(WatchError::TooLarge),
-            Err(status) => Err(refused(&self.endpoint, "", status).into()),
+            Err(status) => Err(status_to_error(&self.endpoint, "", status).into()),
         }
     }
 }
 
 /// A watch on all keys.
 pub struct Watch {
-    responses: Responses,
+    responses: WatchStream,
     created_at_revision: i64,
 }
 
 /// One response of a watch.
-pub struct Events {
+pub struct WatchEvents {
     response: api::WatchResponse,
     created_at_revision: i64,
 }
 
 impl Watch {
     /// Waits for the next response. This is safe to cancel.
-    pub async fn next(&mut self) -> Result<Events, WatchError> {
-        Ok(Events {
+    pub async fn next(&mut self) -> Result<WatchEvents, WatchError> {
+        Ok(WatchEvents {
             response: self.responses.next().await?,
             created_at_revision: self.created_at_revision,
         })
     }
 }
 
-impl Events {
+impl WatchEvents {
     pub fn decode(
         &self,
         received_at: Timestamp,
@@ -108,7 +108,7 @@ impl MemberClient {
         &self,
         start_revision: i64,
         fragment: bool,
-    ) -> Result<Responses, MemberError> {
+    ) -> Result<WatchStream, MemberError> {
         let create = api::WatchCreateRequest {
             // This range covers all keys.
             key: b"\0".to_vec(),
@@ -124,9 +124,10 @@ impl MemberClient {
         self.authorize(&mut request);
         let mut client =
             WatchClient::new(self.channel.clone()).max_decoding_message_size(MAX_RESPONSE_BYTES);
-        let response = self.answered("the watch request", DIAL_TIMEOUT, client.watch(request));
-        let response = response.await?.map_err(|status| self.refused(status))?;
-        Ok(Responses {
+        let response =
+            self.await_response("the watch request", DIAL_TIMEOUT, client.watch(request));
+        let response = response.await?.map_err(|status| self.map_status(status))?;
+        Ok(WatchStream {
             endpoint: self.endpoint.clone(),
             stream: response.into_inner(),
             _requests: sender,
@@ -163,10 +164,10 @@ impl MemberClient {
         });
         let mut client =
             KvClient::new(self.channel.clone()).max_decoding_message_size(MAX_RECORD_BYTES);
-        let response = self.answered("a range request", DIAL_TIMEOUT, client.range(request));
+        let response = self.await_response("a range request", DIAL_TIMEOUT, client.range(request));
         match response.await? {
             Ok(response) => Ok(response.into_inner().kvs.into_iter().next()),
-            Err(status) if status.code() != Code::OutOfRange => Err(self.refused(status).into()),
+            Err(status) if status.code() != Code::OutOfRange => Err(self.map_status(status).into()),
             Err(status) if status.message().contains("compacted") => Ok(None),
             Err(_) => Err(WatchError::TooLarge),
         }
@@ -178,8 +179,8 @@ impl MemberClient {
         let request = self.without_deadline(api::LeaseTimeToLiveRequest { id });
         let mut client = LeaseClient::new(self.channel.clone());
         let response = client.lease_time_to_live(request);
-        let response = self.answered("a lease request", QUORUM_TIMEOUT, response);
-        let response = response.await?.map_err(|status| self.refused(status))?;
+        let response = self.await_response("a lease request", QUORUM_TIMEOUT, response);
+        let response = response.await?.map_err(|status| self.map_status(status))?;
         Ok(Some(response.into_inner().granted_ttl).filter(|ttl_s| *ttl_s > 0))
     }
 

@@ -2,14 +2,14 @@
 //!
 //! A snapshot's SHA-256 is checked separately, because it needs file order, not tree order.
 
-use crate::bolt::{self, Bolt, Meta, OpenError};
+use crate::bolt::{self, BoltFile, BoltOpenError, Meta};
 use crate::finding::{Finding, Findings};
-use crate::mvcc::{Content, Noticed, Summary};
-use crate::{Failure, Progress, ReadAhead, ReadAt, ScratchSource};
+use crate::mvcc::{CapturedValues, ContentChecker, ContentSummary};
+use crate::{FileAccessError, Progress, ReadAhead, ReadAt, ScratchSource};
 
 /// The source of a file, which determines how strictly its meta pages are checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Origin {
+pub enum FileOrigin {
     /// A snapshot with a trailer. The server wrote both meta pages for it, so both must be valid.
     Snapshot,
     /// A member's database or a copy of it. One meta page may be torn after a crash.
@@ -17,12 +17,12 @@ pub enum Origin {
 }
 
 /// The two meta pages and the free list.
-const PAGES_BESIDE_TREES: u64 = 3;
+const NON_TREE_PAGES: u64 = 3;
 const MAX_TXID: u64 = 1 << 62;
 
 /// The result of a check.
 #[derive(Debug, Clone)]
-pub struct Checked {
+pub struct CheckReport {
     /// The newest valid meta. `None` if there is none or the file is truncated.
     pub meta: Option<Meta>,
     /// The high-water mark times the page size. `None` if `meta` is.
@@ -37,7 +37,7 @@ pub struct Checked {
     /// from `content` because the remaining data is intact. Unreliable if the structure has errors.
     pub missing: Findings,
     /// A summary of the content. `None` if the structure has errors.
-    pub summary: Option<Summary>,
+    pub summary: Option<ContentSummary>,
 }
 
 /// Checks a database, or a snapshot without its trailer. Corruption is reported as findings, not as
@@ -46,22 +46,22 @@ pub struct Checked {
 /// Uses at most about 16 MiB of memory for any file, and spills the rest to `scratch`.
 pub fn check(
     file: &dyn ReadAt,
-    origin: Origin,
+    origin: FileOrigin,
     scratch: &dyn ScratchSource,
     progress: Progress<'_>,
-) -> Result<Checked, Failure> {
-    check_and_notice(file, origin, Noticed::default(), scratch, progress)
+) -> Result<CheckReport, FileAccessError> {
+    check_and_capture(file, origin, CapturedValues::default(), scratch, progress)
 }
 
 /// Like [`check`], but also captures the values of the keys in `noticed`.
-pub fn check_and_notice(
+pub fn check_and_capture(
     file: &dyn ReadAt,
-    origin: Origin,
-    noticed: Noticed,
+    origin: FileOrigin,
+    noticed: CapturedValues,
     scratch: &dyn ScratchSource,
     progress: Progress<'_>,
-) -> Result<Checked, Failure> {
-    let mut checked = Checked {
+) -> Result<CheckReport, FileAccessError> {
+    let mut checked = CheckReport {
         meta: None,
         logical_bytes: None,
         tree_pages: 0,
@@ -70,10 +70,10 @@ pub fn check_and_notice(
         missing: Findings::default(),
         summary: None,
     };
-    let file = ReadAhead::of(file).map_err(Failure::read(0))?;
-    let bolt = match Bolt::open(&file) {
+    let file = ReadAhead::new(file).map_err(FileAccessError::read(0))?;
+    let bolt = match BoltFile::open(&file) {
         Ok(bolt) => bolt,
-        Err(OpenError::Failed(failure)) => return Err(failure),
+        Err(BoltOpenError::Failed(failure)) => return Err(failure),
         Err(error) => {
             checked.structure.push(Finding::error(error));
             return Ok(checked);
@@ -81,32 +81,31 @@ pub fn check_and_notice(
     };
     checked.meta = Some(bolt.meta);
     checked.logical_bytes = Some(bolt.logical_bytes());
-    judge_metas(&bolt, origin, &mut checked.structure);
+    check_metas(&bolt, origin, &mut checked.structure);
 
-    let mut content = Content::new(scratch, noticed);
+    let mut content = ContentChecker::new(scratch, noticed);
     let report = bolt::check(&bolt, &mut content, &mut checked.structure, progress)?;
     checked.tree_pages = report.tree_pages;
     let (mut summary, findings, missing) = content.finish(&bolt)?;
-    summary.in_use_bytes =
-        (report.tree_pages + PAGES_BESIDE_TREES) * u64::from(bolt.meta.page_size);
+    summary.in_use_bytes = (report.tree_pages + NON_TREE_PAGES) * u64::from(bolt.meta.page_size);
     checked.content = findings;
     checked.missing = missing;
     checked.summary = (checked.structure.errors() == 0).then_some(summary);
     Ok(checked)
 }
 
-fn judge_metas(bolt: &Bolt<'_>, origin: Origin, findings: &mut Findings) {
+fn check_metas(bolt: &BoltFile<'_>, origin: FileOrigin, findings: &mut Findings) {
     for (page, meta) in (0..).zip(bolt.metas) {
         let Err(problem) = meta else { continue };
-        let offset_bytes = bolt.offset_of(page);
+        let offset_bytes = bolt.page_offset(page);
         let finding = Finding::error(format!(
             "invalid meta page: {problem}; falling back to the other meta page (transaction {})",
             bolt.meta.txid
         ))
         .on_page(page, offset_bytes);
         findings.push(match origin {
-            Origin::Snapshot => finding,
-            Origin::Database => finding.as_warning(),
+            FileOrigin::Snapshot => finding,
+            FileOrigin::Database => finding.as_warning(),
         });
     }
     // When the ID wraps around to 0, bbolt frees pages that are in use.
@@ -117,7 +116,7 @@ fn judge_metas(bolt: &Bolt<'_>, origin: Origin, findings: &mut Findings) {
         )));
     }
     let extra_bytes = bolt.size_bytes.saturating_sub(bolt.logical_bytes());
-    if origin == Origin::Snapshot && extra_bytes > 0 {
+    if origin == FileOrigin::Snapshot && extra_bytes > 0 {
         let finding = Finding::error(format!(
             "{extra_bytes} trailing bytes past the high-water mark {}; etcd ignores them",
             bolt.meta.high_water_mark

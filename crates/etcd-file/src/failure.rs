@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 /// An I/O error or cancellation. The file may be either intact or corrupt.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub enum Failure {
+pub enum FileAccessError {
     /// The file could not be read.
     #[error("cannot read at offset {offset_bytes}: {source}")]
     Read {
@@ -26,28 +26,28 @@ pub enum Failure {
     Cancelled,
 }
 
-impl Failure {
-    pub(crate) fn read(offset_bytes: u64) -> impl FnOnce(io::Error) -> Failure {
-        move |source| Failure::Read {
+impl FileAccessError {
+    pub(crate) fn read(offset_bytes: u64) -> impl FnOnce(io::Error) -> FileAccessError {
+        move |source| FileAccessError::Read {
             offset_bytes,
             source,
         }
     }
 
-    pub(crate) fn scratch(source: io::Error) -> Failure {
-        Failure::Scratch { source }
+    pub(crate) fn scratch(source: io::Error) -> FileAccessError {
+        FileAccessError::Scratch { source }
     }
 }
 
 /// Receives the number of bytes processed since the last call, and returns whether to continue.
 pub type Progress<'a> = &'a mut dyn FnMut(u64) -> ControlFlow<()>;
 
-pub(crate) fn report(
+pub(crate) fn report_progress(
     progress: &mut dyn FnMut(u64) -> ControlFlow<()>,
     bytes: u64,
-) -> Result<(), Failure> {
+) -> Result<(), FileAccessError> {
     match progress(bytes) {
         ControlFlow::Continue(()) => Ok(()),
-        ControlFlow::Break(()) => Err(Failure::Cancelled),
+        ControlFlow::Break(()) => Err(FileAccessError::Cancelled),
     }
 }

@@ -112,7 +112,7 @@ pub struct Findings {
 
 impl Findings {
     /// The number of findings kept per severity, which bounds memory for a badly corrupted file.
-    pub const KEPT: usize = 50;
+    pub const MAX_KEPT: usize = 50;
 
     /// Counts a finding, and keeps it if it is among the first of its severity.
     pub fn push(&mut self, finding: Finding) {
@@ -121,7 +121,7 @@ impl Findings {
             Severity::Warning => &mut self.warnings,
         };
         *count += 1;
-        if *count <= Self::KEPT as u64 {
+        if *count <= Self::MAX_KEPT as u64 {
             self.kept.push(finding);
         }
     }
@@ -139,7 +139,7 @@ impl Findings {
     }
 
     /// Returns the kept findings of one severity, in order of discovery.
-    pub fn of(&self, severity: Severity) -> impl Iterator<Item = &Finding> {
+    pub fn with_severity(&self, severity: Severity) -> impl Iterator<Item = &Finding> {
         self.kept
             .iter()
             .filter(move |finding| finding.severity == severity)

@@ -4,10 +4,10 @@
 //! removes it at startup. A superseded change may therefore omit its value, since etcd only counts
 //! it.
 
-use crate::bolt::{Appending, Bolt, FullPages, Rewrite, RewriteError};
+use crate::bolt::{BoltFile, BoltRewrite, BucketAppender, CompletedPages, RewriteError};
 use crate::keyspace::KeyspaceError;
 use crate::mvcc::buckets::{KEY_BUCKET, LEASE_BUCKET, META_BUCKET};
-use crate::mvcc::{RecordKey, Revision, each_record, user_record};
+use crate::mvcc::{RecordKey, Revision, decode_record, for_each_record};
 use crate::wire;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -16,17 +16,17 @@ const SCHEDULED_COMPACTION: &[u8] = b"scheduledCompactRev";
 
 /// Removes all changes after `revision`, which must not have been compacted. Leases that have ended
 /// since get a TTL of `ended_lease_ttl_s`, so that their keys still expire.
-pub fn go_back<'b, 'f>(
-    bolt: &'b Bolt<'f>,
-    rewrite: &mut Rewrite<'b, 'f>,
+pub fn roll_back_to<'b, 'f>(
+    bolt: &'b BoltFile<'f>,
+    rewrite: &mut BoltRewrite<'b, 'f>,
     revision: i64,
     ended_lease_ttl_s: i64,
 ) -> Result<(), KeyspaceError> {
     let (mut last, mut leases) = (0, BTreeMap::new());
     let go_on = &mut |_| ControlFlow::Continue(());
-    each_record(bolt, revision, go_on, |key, _, value| {
+    for_each_record(bolt, revision, go_on, |key, _, value| {
         last = key.revision.main;
-        leases.insert(user_record(&key, value)?.lease, ended_lease_ttl_s);
+        leases.insert(decode_record(&key, value)?.lease, ended_lease_ttl_s);
         Ok::<_, KeyspaceError>(())
     })?;
     leases.remove(&0);
@@ -34,21 +34,21 @@ pub fn go_back<'b, 'f>(
         main: revision.saturating_add(1),
         sub: 0,
     };
-    let records = rewrite.truncating(KEY_BUCKET, &end.to_key())?;
-    Ok(LaterState { records, last }.finish(revision, &leases)?)
+    let records = rewrite.truncate_and_append(KEY_BUCKET, &end.to_key())?;
+    Ok(RollForward { records, last }.finish(revision, &leases)?)
 }
 
 /// Appends later changes to a database.
-pub struct LaterState<'r, 'b, 'f> {
-    records: Appending<'r, 'b, 'f>,
+pub struct RollForward<'r, 'b, 'f> {
+    records: BucketAppender<'r, 'b, 'f>,
     last: i64,
 }
 
-impl<'r, 'b, 'f> LaterState<'r, 'b, 'f> {
+impl<'r, 'b, 'f> RollForward<'r, 'b, 'f> {
     /// Starts appending after the last record.
-    pub fn after(rewrite: &'r mut Rewrite<'b, 'f>) -> Result<Self, RewriteError> {
-        Ok(LaterState {
-            records: rewrite.appending(KEY_BUCKET)?,
+    pub fn new(rewrite: &'r mut BoltRewrite<'b, 'f>) -> Result<Self, RewriteError> {
+        Ok(RollForward {
+            records: rewrite.start_append(KEY_BUCKET)?,
             last: 0,
         })
     }
@@ -59,10 +59,10 @@ impl<'r, 'b, 'f> LaterState<'r, 'b, 'f> {
         &mut self,
         key: RecordKey,
         stored: &[u8],
-    ) -> Result<Option<FullPages>, RewriteError> {
+    ) -> Result<Option<CompletedPages>, RewriteError> {
         self.records.push(&key.to_bytes(), stored)?;
         self.last = key.revision.main;
-        Ok(self.records.full_pages())
+        Ok(self.records.take_completed_pages())
     }
 
     /// Finishes at `revision`. `leases` maps the new records' lease IDs to TTLs in seconds; leases
@@ -83,7 +83,7 @@ impl<'r, 'b, 'f> LaterState<'r, 'b, 'f> {
         let rewrite = self.records.finish()?;
         let mut known = rewrite.read(LEASE_BUCKET)?;
         for (id, ttl_s) in leases {
-            let lease = || wire::write_numbers(&[id.cast_unsigned(), ttl_s.cast_unsigned()]);
+            let lease = || wire::write_varint_fields(&[id.cast_unsigned(), ttl_s.cast_unsigned()]);
             known.entry(id.to_be_bytes().into()).or_insert_with(lease);
         }
         rewrite.replace(LEASE_BUCKET, known)?;

@@ -32,7 +32,7 @@ pub mod snapshot_file;
 pub mod sorter;
 pub mod wire;
 
-pub use failure::{Failure, Progress};
+pub use failure::{FileAccessError, Progress};
 pub(crate) use read_at::ReadAhead;
-pub use read_at::{Part, ReadAt};
+pub use read_at::{FilePrefix, ReadAt};
 pub use scratch::{Scratch, ScratchSource};

@@ -27,7 +27,7 @@ impl MemberIdentity {
         }
         hash.update(token.as_bytes());
         MemberIdentity {
-            id: first_number(hash.finish().as_ref()),
+            id: id_from_hash(hash.finish().as_ref()),
             name: name.into(),
             peer_urls,
         }
@@ -45,7 +45,7 @@ impl MemberIdentity {
     pub fn json(&self) -> Vec<u8> {
         let name = match self.name.as_str() {
             "" => String::new(),
-            name => format!(",\"name\":{}", json_text(name)),
+            name => format!(",\"name\":{}", go_json_string(name)),
         };
         let urls = json_list(&self.peer_urls);
         format!("{{\"id\":{},\"peerURLs\":{urls}{name}}}", self.id).into_bytes()
@@ -85,21 +85,21 @@ pub fn cluster_id(members: &[MemberIdentity]) -> u64 {
     for id in ids {
         hash.update(&id.to_be_bytes());
     }
-    first_number(hash.finish().as_ref())
+    id_from_hash(hash.finish().as_ref())
 }
 
-fn first_number(hash: &[u8]) -> u64 {
+fn id_from_hash(hash: &[u8]) -> u64 {
     hash.first_chunk()
         .map_or(0, |bytes| u64::from_be_bytes(*bytes))
 }
 
 fn json_list(texts: &[String]) -> String {
-    let texts: Vec<_> = texts.iter().map(|text| json_text(text)).collect();
+    let texts: Vec<_> = texts.iter().map(|text| go_json_string(text)).collect();
     format!("[{}]", texts.join(","))
 }
 
 /// Quotes a string as Go's `encoding/json` does.
-pub(crate) fn json_text(text: &str) -> String {
+pub(crate) fn go_json_string(text: &str) -> String {
     let mut json = String::from("\"");
     for c in text.chars() {
         match c {
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_are_those_of_etcd() {
+    fn ids_match_etcd() {
         // Expected values are from etcd-io/etcd (`membership/member_test.go`) and from a default
         // single-member cluster on localhost.
         let one = member("mem1", &["http://10.0.0.8:2379"], "");
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn json_is_that_of_etcd() {
+    fn json_matches_etcd() {
         let m1 = member("m1", &["https://10.0.0.1:2380"], "etcd-cluster");
         let expected =
             r#"{"id":7134913968731009997,"peerURLs":["https://10.0.0.1:2380"],"name":"m1"}"#;
@@ -157,7 +157,7 @@ mod tests {
         let learner: StoredMember = serde_json::from_slice(learner).unwrap();
         assert!(learner.is_learner && learner.client_urls == ["http://a:2"]);
         assert_eq!(
-            json_text("a<\"\\\u{1}\u{2028}ü"),
+            go_json_string("a<\"\\\u{1}\u{2028}ü"),
             "\"a\\u003c\\\"\\\\\\u0001\\u2028ü\""
         );
     }

@@ -1,7 +1,7 @@
 //! Prepares a database to seed a new cluster by replacing its members and resetting its raft
 //! position (etcd-io/etcd: `etcdutl/snapshot/v3_snapshot.go`).
 
-use crate::bolt::{Entries, Rewrite, RewriteError};
+use crate::bolt::{BoltRewrite, BucketEntries, RewriteError};
 use crate::membership::{MemberIdentity, StoredMember};
 use crate::mvcc::buckets::{KEY_BUCKET, META_BUCKET};
 use crate::mvcc::start::NO_SPACE;
@@ -22,7 +22,7 @@ const CORRUPT: u64 = 2;
 
 /// The revisions, versions, alarms and membership recorded in a database.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Facts {
+pub struct DatabaseInfo {
     /// The revision of the last record, or 0. `etcdutl --bump-revision` counts from here.
     pub last_record: i64,
     /// The revision at which a member starts from this database.
@@ -53,7 +53,7 @@ pub struct Membership {
 }
 
 impl Membership {
-    fn of(members: &Entries, removed: &Entries) -> Option<Self> {
+    fn parse(members: &BucketEntries, removed: &BucketEntries) -> Option<Self> {
         let members = members.values().map(|json| serde_json::from_slice(json));
         let mut members: Vec<StoredMember> = members.collect::<Result<_, _>>().ok()?;
         members.sort_by_key(|member| member.id);
@@ -80,7 +80,7 @@ struct Downgrade {
 /// An error reading a database's metadata.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub enum FactsError {
+pub enum DatabaseInfoError {
     /// The database can't be read.
     #[error(transparent)]
     Read(#[from] RewriteError),
@@ -98,12 +98,14 @@ pub enum FactsError {
 }
 
 /// Reads a database's metadata from its last record and its small buckets.
-pub fn facts(rewrite: &Rewrite<'_, '_>) -> Result<Facts, FactsError> {
+pub fn read_database_info(
+    rewrite: &BoltRewrite<'_, '_>,
+) -> Result<DatabaseInfo, DatabaseInfoError> {
     let revision = |place, key: &[u8]| match RecordKey::parse(key) {
         Ok(key) => Ok(key.revision.main),
-        Err(problem) => Err(FactsError::NotARevision { place, problem }),
+        Err(problem) => Err(DatabaseInfoError::NotARevision { place, problem }),
     };
-    let text = |entries: &Entries, key: &[u8]| {
+    let text = |entries: &BucketEntries, key: &[u8]| {
         let value = entries.get(key)?;
         Some(String::from_utf8_lossy(value).into_owned())
     };
@@ -123,7 +125,8 @@ pub fn facts(rewrite: &Rewrite<'_, '_>) -> Result<Facts, FactsError> {
     }
     let (mut corrupt, mut has_no_space) = (Vec::new(), false);
     for key in rewrite.read(ALARM)?.keys() {
-        let (member, alarm) = crate::mvcc::start::alarm(key).map_err(|_| FactsError::Alarm)?;
+        let (member, alarm) =
+            crate::mvcc::start::parse_alarm(key).map_err(|_| DatabaseInfoError::Alarm)?;
         if alarm == CORRUPT {
             corrupt.push(member);
         }
@@ -135,7 +138,7 @@ pub fn facts(rewrite: &Rewrite<'_, '_>) -> Result<Facts, FactsError> {
     let index = meta
         .get(CONSISTENT_INDEX)
         .and_then(|index| index.first_chunk());
-    Ok(Facts {
+    Ok(DatabaseInfo {
         last_record,
         current_revision,
         consistent_index: index.map(|index| u64::from_be_bytes(*index)),
@@ -143,7 +146,7 @@ pub fn facts(rewrite: &Rewrite<'_, '_>) -> Result<Facts, FactsError> {
         cluster_version: text(&cluster, b"clusterVersion"),
         corrupt,
         has_no_space,
-        membership: Membership::of(&rewrite.read(MEMBERS)?, &rewrite.read(MEMBERS_REMOVED)?),
+        membership: Membership::parse(&rewrite.read(MEMBERS)?, &rewrite.read(MEMBERS_REMOVED)?),
         downgrade: downgrade
             .filter(|downgrade| downgrade.enabled)
             .map(|downgrade| downgrade.target),
@@ -152,7 +155,7 @@ pub fn facts(rewrite: &Rewrite<'_, '_>) -> Result<Facts, FactsError> {
 
 /// The changes to make for a new cluster.
 #[derive(Debug, Clone, Default)]
-pub struct Changes {
+pub struct ClusterChanges {
     /// The new members. Setting them also resets the raft index and term to match a WAL that only
     /// adds these members.
     pub members: Option<Vec<MemberIdentity>>,
@@ -167,14 +170,17 @@ pub struct Changes {
 /// would block writes until cleared manually, even with a larger quota. If the database still
 /// exceeds the quota, the next write raises the alarm again (etcd-io/etcd: `quotaAlarmer.check` in
 /// `server/etcdserver/api/v3rpc/quota.go`).
-pub fn change(rewrite: &mut Rewrite<'_, '_>, changes: &Changes) -> Result<(), RewriteError> {
+pub fn apply_cluster_changes(
+    rewrite: &mut BoltRewrite<'_, '_>,
+    changes: &ClusterChanges,
+) -> Result<(), RewriteError> {
     let mut meta = rewrite.read(META_BUCKET)?;
     if let Some(members) = &changes.members {
         set_members(rewrite, &mut meta, members)?;
     }
     let mut alarms = rewrite.read(ALARM)?;
     let before = alarms.len();
-    alarms.retain(|key, _| !matches!(crate::mvcc::start::alarm(key), Ok((_, NO_SPACE))));
+    alarms.retain(|key, _| !matches!(crate::mvcc::start::parse_alarm(key), Ok((_, NO_SPACE))));
     if alarms.len() < before {
         rewrite.replace(ALARM, alarms)?;
     }
@@ -186,10 +192,10 @@ pub fn change(rewrite: &mut Rewrite<'_, '_>, changes: &Changes) -> Result<(), Re
     rewrite.replace(META_BUCKET, meta)
 }
 
-/// Replaces the members like [`change`], but keeps all alarms, because they determine which
+/// Replaces the members like [`apply_cluster_changes`], but keeps all alarms, because they determine which
 /// requests etcd rejects during a replay.
 pub fn prepare_replay(
-    rewrite: &mut Rewrite<'_, '_>,
+    rewrite: &mut BoltRewrite<'_, '_>,
     members: &[MemberIdentity],
 ) -> Result<(), RewriteError> {
     let mut meta = rewrite.read(META_BUCKET)?;
@@ -198,22 +204,24 @@ pub fn prepare_replay(
 }
 
 /// Returns whether a member has an active alarm.
-pub fn has_alarm(rewrite: &Rewrite<'_, '_>, member_id: u64) -> Result<bool, RewriteError> {
+pub fn has_alarm(rewrite: &BoltRewrite<'_, '_>, member_id: u64) -> Result<bool, RewriteError> {
     let alarms = rewrite.read(ALARM)?;
-    let mut alarms = alarms.keys().map(|key| crate::mvcc::start::alarm(key));
+    let mut alarms = alarms
+        .keys()
+        .map(|key| crate::mvcc::start::parse_alarm(key));
     Ok(alarms.any(|alarm| alarm.is_ok_and(|(member, _)| member == member_id)))
 }
 
 fn set_members(
-    rewrite: &mut Rewrite<'_, '_>,
-    meta: &mut Entries,
+    rewrite: &mut BoltRewrite<'_, '_>,
+    meta: &mut BucketEntries,
     members: &[MemberIdentity],
 ) -> Result<(), RewriteError> {
     let entries = members.iter().map(|member| (member.key(), member.json()));
     rewrite.replace(MEMBERS, entries.collect())?;
-    rewrite.replace(MEMBERS_REMOVED, Entries::new())?;
+    rewrite.replace(MEMBERS_REMOVED, BucketEntries::new())?;
     if !rewrite.has_bucket(CLUSTER) {
-        rewrite.replace(CLUSTER, Entries::new())?;
+        rewrite.replace(CLUSTER, BucketEntries::new())?;
     }
     let index = members.len() as u64;
     meta.insert(CONSISTENT_INDEX.into(), index.to_be_bytes().into());

@@ -59,19 +59,19 @@ impl ReadAt for std::fs::File {
 
 /// A prefix of another source, such as a snapshot without its trailer.
 #[derive(Clone, Copy)]
-pub struct Part<'a> {
+pub struct FilePrefix<'a> {
     whole: &'a dyn ReadAt,
     size_bytes: u64,
 }
 
-impl<'a> Part<'a> {
+impl<'a> FilePrefix<'a> {
     /// Limits `whole` to its first `size_bytes`.
-    pub fn first(whole: &'a dyn ReadAt, size_bytes: u64) -> Self {
-        Part { whole, size_bytes }
+    pub fn new(whole: &'a dyn ReadAt, size_bytes: u64) -> Self {
+        FilePrefix { whole, size_bytes }
     }
 }
 
-impl ReadAt for Part<'_> {
+impl ReadAt for FilePrefix<'_> {
     fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()> {
         match offset.checked_add(buf.len() as u64) {
             Some(end) if end <= self.size_bytes => self.whole.read_exact_at(buf, offset),
@@ -88,10 +88,10 @@ impl ReadAt for Part<'_> {
 pub(crate) struct ReadAhead<'a> {
     file: &'a dyn ReadAt,
     size_bytes: u64,
-    ahead: RefCell<Ahead>,
+    ahead: RefCell<ReadAheadBuffer>,
 }
 
-struct Ahead {
+struct ReadAheadBuffer {
     /// Bytes of the file from `start` on.
     buf: Vec<u8>,
     start: u64,
@@ -106,11 +106,11 @@ impl<'a> ReadAhead<'a> {
     /// another tree.
     const GAP_BYTES: u64 = 16 * 1024;
 
-    pub(crate) fn of(file: &'a dyn ReadAt) -> io::Result<Self> {
+    pub(crate) fn new(file: &'a dyn ReadAt) -> io::Result<Self> {
         Ok(ReadAhead {
             size_bytes: file.size_bytes()?,
             file,
-            ahead: RefCell::new(Ahead {
+            ahead: RefCell::new(ReadAheadBuffer {
                 buf: vec![0; Self::AHEAD_BYTES],
                 start: 0,
                 valid_bytes: 0,
@@ -164,9 +164,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reading_ahead_gives_the_same_bytes_in_any_order() {
+    fn read_ahead_matches_direct_reads() {
         let file: Vec<u8> = (0..1_000_000u64).map(|n| ((n * 7919) >> 3) as u8).collect();
-        let ahead = ReadAhead::of(&file).unwrap();
+        let ahead = ReadAhead::new(&file).unwrap();
         let mut offset = 0;
         for step in 0..5000usize {
             // Mostly read forward, with occasional jumps and reads of the last byte.

@@ -4,8 +4,8 @@
 //! database's size is a multiple of 512 bytes, so a file with 32 extra bytes has a trailer
 //! (etcd-io/etcd: `etcdutl/snapshot/v3_snapshot.go`, `hasChecksum`).
 
-use crate::failure::report;
-use crate::{Failure, Progress, ReadAt};
+use crate::failure::report_progress;
+use crate::{FileAccessError, Progress, ReadAt};
 use ring::digest::{Context, SHA256};
 
 /// Length of the trailer, in bytes.
@@ -34,7 +34,7 @@ pub enum Trailer {
 impl Trailer {
     /// Classifies a file by its size alone.
     #[must_use]
-    pub fn of(file_bytes: u64) -> Self {
+    pub fn from_file_size(file_bytes: u64) -> Self {
         match file_bytes % SECTOR_BYTES {
             0 => Trailer::Absent,
             TRAILER_BYTES => Trailer::Present {
@@ -47,7 +47,7 @@ impl Trailer {
 
 /// A snapshot's stored and computed digests, which match if it is intact.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Digests {
+pub struct TrailerDigests {
     /// The digest in the trailer.
     pub stored: [u8; 32],
     /// The digest of the data.
@@ -59,12 +59,12 @@ pub fn digests(
     file: &dyn ReadAt,
     data_bytes: u64,
     progress: Progress<'_>,
-) -> Result<Digests, Failure> {
+) -> Result<TrailerDigests, FileAccessError> {
     let computed = sha256(file, data_bytes, progress)?;
     let mut stored = [0; 32];
     file.read_exact_at(&mut stored, data_bytes)
-        .map_err(Failure::read(data_bytes))?;
-    Ok(Digests { stored, computed })
+        .map_err(FileAccessError::read(data_bytes))?;
+    Ok(TrailerDigests { stored, computed })
 }
 
 /// Computes the SHA-256 of the first `data_bytes` of a file.
@@ -72,7 +72,7 @@ pub fn sha256(
     file: &dyn ReadAt,
     data_bytes: u64,
     progress: Progress<'_>,
-) -> Result<[u8; 32], Failure> {
+) -> Result<[u8; 32], FileAccessError> {
     const STEP_BYTES: u64 = 256 * 1024;
     let mut hasher = Context::new(&SHA256);
     let mut buf = vec![0; STEP_BYTES as usize];
@@ -81,8 +81,8 @@ pub fn sha256(
         let step = STEP_BYTES.min(data_bytes - offset);
         let chunk = buf.get_mut(..step as usize).unwrap_or_default();
         file.read_exact_at(chunk, offset)
-            .map_err(Failure::read(offset))?;
-        report(progress, step)?;
+            .map_err(FileAccessError::read(offset))?;
+        report_progress(progress, step)?;
         hasher.update(chunk);
         offset += step;
     }
@@ -98,14 +98,20 @@ mod tests {
 
     #[test]
     fn length_tells_whether_there_is_a_trailer() {
-        assert_eq!(Trailer::of(4096), Trailer::Absent);
+        assert_eq!(Trailer::from_file_size(4096), Trailer::Absent);
         assert_eq!(
-            Trailer::of(4096 + 32),
+            Trailer::from_file_size(4096 + 32),
             Trailer::Present { data_bytes: 4096 }
         );
-        assert_eq!(Trailer::of(4096 + 31), Trailer::Misplaced { odd_bytes: 31 });
-        assert_eq!(Trailer::of(0), Trailer::Absent);
-        assert_eq!(Trailer::of(32), Trailer::Present { data_bytes: 0 });
+        assert_eq!(
+            Trailer::from_file_size(4096 + 31),
+            Trailer::Misplaced { odd_bytes: 31 }
+        );
+        assert_eq!(Trailer::from_file_size(0), Trailer::Absent);
+        assert_eq!(
+            Trailer::from_file_size(32),
+            Trailer::Present { data_bytes: 0 }
+        );
     }
 
     #[test]
@@ -127,12 +133,12 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_ends_early_is_named_by_its_offset() {
+    fn short_file_error_reports_offset() {
         let failure =
             digests(&vec![0u8; 100], 200, &mut |_| ControlFlow::Continue(())).unwrap_err();
         assert!(matches!(
             failure,
-            Failure::Read {
+            FileAccessError::Read {
                 offset_bytes: 0,
                 ..
             }

@@ -26,7 +26,7 @@ pub struct Sorter<'s> {
     limits: Limits,
     only_newest: bool,
     bytes: Vec<u8>,
-    records: Vec<InMemory>,
+    records: Vec<RecordSpan>,
     /// The longest record so far, in bytes.
     longest: usize,
     /// Keyed by the number of merges. Higher levels are older.
@@ -38,7 +38,7 @@ struct Limits {
     max_runs: usize,
 }
 
-struct InMemory {
+struct RecordSpan {
     start: usize,
     key_end: usize,
     end: usize,
@@ -53,13 +53,13 @@ struct Level {
 impl<'s> Sorter<'s> {
     /// Creates a stable sorter that keeps all records.
     #[must_use]
-    pub fn of_all(scratch: &'s dyn ScratchSource) -> Self {
+    pub fn keep_all(scratch: &'s dyn ScratchSource) -> Self {
         Self::new(scratch, false)
     }
 
     /// Creates a sorter that keeps only the last record pushed for each key.
     #[must_use]
-    pub fn of_newest(scratch: &'s dyn ScratchSource) -> Self {
+    pub fn keep_last(scratch: &'s dyn ScratchSource) -> Self {
         Self::new(scratch, true)
     }
 
@@ -89,10 +89,10 @@ impl<'s> Sorter<'s> {
             let doubled = (2 * start).min(self.limits.run_bytes);
             self.bytes.reserve_exact(doubled.max(start + bytes) - start);
         }
-        self.bytes.extend(head_of(key, value)?);
+        self.bytes.extend(encode_lengths(key, value)?);
         self.bytes.extend_from_slice(key);
         self.bytes.extend_from_slice(value);
-        self.records.push(InMemory {
+        self.records.push(RecordSpan {
             start,
             key_end: start + HEAD_BYTES + key.len(),
             end: start + bytes,
@@ -104,7 +104,7 @@ impl<'s> Sorter<'s> {
     fn end_run(&mut self) -> io::Result<()> {
         let bytes = &self.bytes;
         let part = |range: Range<usize>| bytes.get(range).unwrap_or_default();
-        let key = |one: &InMemory| part(one.start + HEAD_BYTES..one.key_end);
+        let key = |one: &RecordSpan| part(one.start + HEAD_BYTES..one.key_end);
         self.records
             .sort_unstable_by(|one, other| (key(one), one.start).cmp(&(key(other), other.start)));
         let mut run = RunWriter::begin(&mut self.levels, 0, self.scratch)?;
@@ -134,17 +134,17 @@ impl<'s> Sorter<'s> {
         let Some(level) = self.levels.remove(&depth) else {
             return Ok(());
         };
-        let mut sorted = Sorted::of([level], self.only_newest, self.longest)?;
+        let mut sorted = SortedRecords::from_levels([level], self.only_newest, self.longest)?;
         let mut run = RunWriter::begin(&mut self.levels, depth + 1, self.scratch)?;
         while let Some((key, value)) = sorted.next()? {
-            run.write(&head_of(key, value)?)?;
+            run.write(&encode_lengths(key, value)?)?;
             run.write(key)?;
             run.write(value)?;
         }
         run.end()
     }
 
-    pub fn finish(mut self) -> io::Result<Sorted> {
+    pub fn finish(mut self) -> io::Result<SortedRecords> {
         if self.levels.is_empty() && self.bytes.len() <= MAX_UNSPILLED_BYTES {
             let file = Box::new(Vec::<u8>::new());
             let runs = Vec::new();
@@ -164,7 +164,7 @@ impl<'s> Sorter<'s> {
             depth += 1;
         }
         let older_first = self.levels.into_values().rev();
-        Sorted::of(older_first, self.only_newest, self.longest)
+        SortedRecords::from_levels(older_first, self.only_newest, self.longest)
     }
 }
 
@@ -180,7 +180,7 @@ pub fn from_descending(key: [u8; 8]) -> i64 {
     i64::from_be_bytes(key) ^ i64::MAX
 }
 
-fn head_of(key: &[u8], value: &[u8]) -> io::Result<[u8; HEAD_BYTES]> {
+fn encode_lengths(key: &[u8], value: &[u8]) -> io::Result<[u8; HEAD_BYTES]> {
     let len = |bytes: &[u8]| u32::try_from(bytes.len()).map_err(io::Error::other);
     let head = u64::from(len(key)?) | u64::from(len(value)?) << 32;
     Ok(head.to_le_bytes())
@@ -235,12 +235,12 @@ impl<'l> RunWriter<'l> {
 }
 
 /// A cursor over the sorted records.
-pub struct Sorted {
+pub struct SortedRecords {
     files: Vec<Box<dyn Scratch>>,
     /// Oldest first.
     runs: Vec<RunReader>,
     /// The next record of each run.
-    next: BinaryHeap<Reverse<Next>>,
+    next: BinaryHeap<Reverse<RunHead>>,
     only_newest: bool,
     longest: usize,
     key: Vec<u8>,
@@ -249,19 +249,19 @@ pub struct Sorted {
 
 /// Ordered so that, for equal keys, the older run comes first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Next {
+struct RunHead {
     key: Vec<u8>,
     run: usize,
     value_bytes: usize,
 }
 
-impl Sorted {
-    fn of(
+impl SortedRecords {
+    fn from_levels(
         levels: impl IntoIterator<Item = Level>,
         only_newest: bool,
         longest: usize,
     ) -> io::Result<Self> {
-        let mut sorted = Sorted {
+        let mut sorted = SortedRecords {
             files: Vec::new(),
             runs: Vec::new(),
             next: BinaryHeap::new(),
@@ -282,13 +282,13 @@ impl Sorted {
             sorted.runs.extend(runs);
         }
         for run in 0..sorted.runs.len() {
-            sorted.look_at(run, Vec::new())?;
+            sorted.queue_next(run, Vec::new())?;
         }
         Ok(sorted)
     }
 
     /// Queues the next record of a run. `key` is a buffer to reuse.
-    fn look_at(&mut self, run: usize, mut key: Vec<u8>) -> io::Result<()> {
+    fn queue_next(&mut self, run: usize, mut key: Vec<u8>) -> io::Result<()> {
         let Some(reader) = self.runs.get_mut(run).filter(|run| !run.is_at_end()) else {
             return Ok(());
         };
@@ -304,7 +304,7 @@ impl Sorted {
         }
         key.resize(key_bytes, 0);
         reader.read(&self.files, &mut key)?;
-        self.next.push(Reverse(Next {
+        self.next.push(Reverse(RunHead {
             key,
             run,
             value_bytes,
@@ -325,7 +325,7 @@ impl Sorted {
                 reader.read(&self.files, &mut self.value)?;
             }
             let used = std::mem::replace(&mut self.key, next.key);
-            self.look_at(next.run, used)?;
+            self.queue_next(next.run, used)?;
             let following = self.next.peek();
             let is_replaced = following.is_some_and(|Reverse(next)| next.key == self.key);
             if !(self.only_newest && is_replaced) {
@@ -337,7 +337,7 @@ impl Sorted {
 }
 
 struct RunReader {
-    /// An index into `Sorted::files`.
+    /// An index into `SortedRecords::files`.
     file: usize,
     /// The file range that has not been buffered yet.
     rest: Range<u64>,
@@ -387,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn records_come_by_key_and_then_by_age_however_often_runs_are_merged() {
+    fn sort_is_stable_across_merge_levels() {
         for (records, only_newest) in [0, 1, 50, 700, 3000]
             .into_iter()
             .flat_map(|records| [(records, false), (records, true)])
@@ -420,12 +420,14 @@ mod tests {
     }
 
     #[test]
-    fn a_scratch_file_with_other_bytes_is_an_error_and_takes_no_memory() {
+    fn corrupt_scratch_file_fails_without_allocating() {
         let level = Level {
             file: Box::new(vec![0xff; 100]),
             runs: std::iter::once(0..100).collect(),
         };
-        let error = Sorted::of([level], false, 50).err().unwrap();
+        let error = SortedRecords::from_levels([level], false, 50)
+            .err()
+            .unwrap();
         assert_eq!(error.kind(), io::ErrorKind::InvalidData);
     }
 }

@@ -2,22 +2,22 @@
 //! field with the wrong wire type, and 3.7 rejects numbers that the others accept. etcd-lifeboat's
 //! own formats use the same varints.
 
-pub(crate) const MAX_FIELD: u64 = (1 << 29) - 1;
+pub(crate) const MAX_FIELD_NUMBER: u64 = (1 << 29) - 1;
 
 /// The expected type of a known field.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Field {
+pub(crate) enum WireFieldType {
     /// An integer, bool or enum.
     Number,
     /// Bytes or a string.
     Bytes,
     /// A message with these fields, which are numbered from 1.
-    Message(&'static [Field]),
+    Message(&'static [WireFieldType]),
 }
 
 /// A field's value, by wire type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Content<'b> {
+pub enum WireValue<'b> {
     /// A varint.
     Number(u64),
     /// Bytes, a string or a nested message.
@@ -35,23 +35,23 @@ pub struct InvalidMessage(pub(crate) &'static str);
 /// field and skips unknown ones.
 pub(crate) fn read<'b>(
     mut bytes: &'b [u8],
-    fields: &[Field],
-    on_field: &mut dyn FnMut(u64, Content<'b>),
+    fields: &[WireFieldType],
+    on_field: &mut dyn FnMut(u64, WireValue<'b>),
 ) -> Result<(), InvalidMessage> {
     while !bytes.is_empty() {
-        let (number, content, rest) = next(bytes)?;
+        let (number, content, rest) = next_field(bytes)?;
         bytes = rest;
         let known = usize::try_from(number - 1)
             .ok()
             .and_then(|at| fields.get(at));
         let content = match (known, content) {
             (None, _) => continue,
-            (Some(_), Content::Fixed(_)) => return Err(InvalidMessage("unsupported wire type")),
-            (Some(Field::Number), number @ Content::Number(_)) => number,
-            (Some(Field::Bytes), bytes @ Content::Bytes(_)) => bytes,
-            (Some(Field::Message(fields)), Content::Bytes(inner)) => {
+            (Some(_), WireValue::Fixed(_)) => return Err(InvalidMessage("unsupported wire type")),
+            (Some(WireFieldType::Number), number @ WireValue::Number(_)) => number,
+            (Some(WireFieldType::Bytes), bytes @ WireValue::Bytes(_)) => bytes,
+            (Some(WireFieldType::Message(fields)), WireValue::Bytes(inner)) => {
                 read(inner, fields, &mut |_, _| {})?;
-                Content::Bytes(inner)
+                WireValue::Bytes(inner)
             }
             (Some(_), _) => return Err(InvalidMessage("wrong wire type for field")),
         };
@@ -62,7 +62,7 @@ pub(crate) fn read<'b>(
 
 pub(crate) fn has_field(mut bytes: &[u8], wanted: u64) -> Result<bool, InvalidMessage> {
     while !bytes.is_empty() {
-        let (number, _, rest) = next(bytes)?;
+        let (number, _, rest) = next_field(bytes)?;
         if number == wanted {
             return Ok(true);
         }
@@ -81,9 +81,9 @@ pub fn first_field(bytes: &[u8], wanted: u64) -> Option<&[u8]> {
 #[must_use]
 pub fn first_number(mut bytes: &[u8], wanted: u64) -> Option<u64> {
     while !bytes.is_empty() {
-        let (number, content, rest) = next(bytes).ok()?;
+        let (number, content, rest) = next_field(bytes).ok()?;
         bytes = rest;
-        if let (true, Content::Number(content)) = (number == wanted, content) {
+        if let (true, WireValue::Number(content)) = (number == wanted, content) {
             return Some(content);
         }
     }
@@ -94,9 +94,9 @@ pub fn first_number(mut bytes: &[u8], wanted: u64) -> Option<u64> {
 pub fn fields(mut bytes: &[u8], wanted: u64) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         while !bytes.is_empty() {
-            let (number, content, rest) = next(bytes).ok()?;
+            let (number, content, rest) = next_field(bytes).ok()?;
             bytes = rest;
-            if let (true, Content::Bytes(content)) = (number == wanted, content) {
+            if let (true, WireValue::Bytes(content)) = (number == wanted, content) {
                 return Some(content);
             }
         }
@@ -105,31 +105,31 @@ pub fn fields(mut bytes: &[u8], wanted: u64) -> impl Iterator<Item = &[u8]> {
 }
 
 /// Parses one field, and returns its number, its value and the remaining bytes.
-pub fn next(bytes: &[u8]) -> Result<(u64, Content<'_>, &[u8]), InvalidMessage> {
+pub fn next_field(bytes: &[u8]) -> Result<(u64, WireValue<'_>, &[u8]), InvalidMessage> {
     const NUMBER: u64 = 0;
     const FIXED64: u64 = 1;
     const BYTES: u64 = 2;
     const FIXED32: u64 = 5;
     let (tag, rest) = varint(bytes).ok_or(InvalidMessage("missing field number"))?;
     let (number, wire_type) = (tag >> 3, tag & 7);
-    if !(1..=MAX_FIELD).contains(&number) {
+    if !(1..=MAX_FIELD_NUMBER).contains(&number) {
         return Err(InvalidMessage("invalid field number"));
     }
     match wire_type {
         NUMBER => {
             let (value, rest) = varint(rest).ok_or(InvalidMessage("truncated varint"))?;
-            Ok((number, Content::Number(value), rest))
+            Ok((number, WireValue::Number(value), rest))
         }
         BYTES => {
             let (len, rest) = varint(rest).ok_or(InvalidMessage("truncated field length"))?;
             let (value, rest) = split_at(rest, len)?;
-            Ok((number, Content::Bytes(value), rest))
+            Ok((number, WireValue::Bytes(value), rest))
         }
         FIXED64 | FIXED32 => {
             let (value, rest) = split_at(rest, if wire_type == FIXED64 { 8 } else { 4 })?;
             let value = value.iter().rev();
             let value = value.fold(0, |value, byte| value << 8 | u64::from(*byte));
-            Ok((number, Content::Fixed(value), rest))
+            Ok((number, WireValue::Fixed(value), rest))
         }
         _ => Err(InvalidMessage("unsupported wire type")),
     }
@@ -142,7 +142,7 @@ fn split_at(bytes: &[u8], len: u64) -> Result<(&[u8], &[u8]), InvalidMessage> {
 }
 
 /// Encodes a message of varint fields, omitting zeros.
-pub(crate) fn write_numbers(numbers: &[u64]) -> Vec<u8> {
+pub(crate) fn write_varint_fields(numbers: &[u64]) -> Vec<u8> {
     let mut message = Vec::new();
     for (field, number) in (1..).zip(numbers).filter(|(_, number)| **number != 0) {
         write_varint(&mut message, field << 3);
@@ -152,13 +152,13 @@ pub(crate) fn write_numbers(numbers: &[u64]) -> Vec<u8> {
 }
 
 /// Parses a message of varint fields.
-pub(crate) fn numbers<const N: usize>(bytes: &[u8]) -> Result<[u64; N], InvalidMessage> {
+pub(crate) fn read_varint_fields<const N: usize>(bytes: &[u8]) -> Result<[u64; N], InvalidMessage> {
     let mut numbers = [0; N];
-    read(bytes, &[Field::Number; N], &mut |field, content| {
+    read(bytes, &[WireFieldType::Number; N], &mut |field, content| {
         let place = usize::try_from(field - 1)
             .ok()
             .and_then(|at| numbers.get_mut(at));
-        if let (Some(place), Content::Number(number)) = (place, content) {
+        if let (Some(place), WireValue::Number(number)) = (place, content) {
             *place = number;
         }
     })?;
@@ -204,7 +204,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_number_is_read_as_it_is_written_and_a_cut_or_too_large_one_is_refused() {
+    fn varint_round_trips_and_rejects_invalid_input() {
         for number in [0, 1, 127, 128, 300, u64::from(u32::MAX), u64::MAX] {
             let mut bytes = Vec::new();
             write_varint(&mut bytes, number);
@@ -223,10 +223,10 @@ mod tests {
         );
     }
 
-    const FIELDS: &[Field] = &[
-        Field::Bytes,
-        Field::Number,
-        Field::Message(&[Field::Number]),
+    const FIELDS: &[WireFieldType] = &[
+        WireFieldType::Bytes,
+        WireFieldType::Number,
+        WireFieldType::Message(&[WireFieldType::Number]),
     ];
 
     fn read_numbers(bytes: &[u8]) -> Result<Vec<u64>, InvalidMessage> {
@@ -236,14 +236,14 @@ mod tests {
     }
 
     #[test]
-    fn known_fields_are_shown_and_unknown_ones_passed_over() {
+    fn skips_unknown_fields() {
         let bytes = b"\x0a\x01a\x10\x81\x00\x1a\x02\x08\x01\x20\x07\x29\0\0\0\0\0\0\0\0\x35\0\0\0\0\x0a\x00";
         assert_eq!(read_numbers(bytes), Ok(vec![1, 2, 3, 1]));
         assert_eq!(read_numbers(b""), Ok(vec![]));
     }
 
     #[test]
-    fn whatever_one_version_of_etcd_refuses_is_refused() {
+    fn rejects_what_any_etcd_version_rejects() {
         for (bytes, problem) in [
             (&b"\x80"[..], "missing field number"),
             (b"\x00\x00", "invalid field number"),

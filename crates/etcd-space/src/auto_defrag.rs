@@ -1,67 +1,72 @@
 //! Defragments the local member automatically during its time slot.
 
 use super::error::Result;
-use crate::inspect::look;
-use crate::member_ops::{Shrunk, move_leader, shrink};
-use crate::plan::{Facts, Obstacle, Turn, can_win, is_own_time, own_turn};
-use crate::safety_backup::lock_now;
-use crate::target::Place;
-use disk::Disk;
+use crate::inspect::inspect_cluster;
+use crate::member_ops::{DefragOutcome, defragment_member, move_leader};
+use crate::plan::{
+    AutoDefragAction, AutoDefragBlocker, ClusterSpace, has_reclaimable_space, is_in_defrag_slot,
+    plan_auto_defrag,
+};
+use crate::safety_backup::try_lock_backups;
+use crate::target::SpaceTarget;
+use disk::DiskWatchdog;
 use etcd_client::MemberClient;
 use jiff::Timestamp;
-use repository::directory::Space;
+use repository::directory::FilesystemSpace;
 
 /// The outcome of one automatic defragmentation check.
 #[derive(Debug)]
-pub enum OwnTurn {
+pub enum AutoDefragOutcome {
     /// The member does not need defragmentation.
     NothingToDo,
     /// It is another member's slot, a backup is running, or there is a transient obstacle.
     NotNow,
     /// The member needs defragmentation, but it is not safe.
-    Forbidden(Vec<Obstacle>),
-    Shrunk(Shrunk),
+    Forbidden(Vec<AutoDefragBlocker>),
+    Shrunk(DefragOutcome),
 }
 
 /// Defragments the local member if that is needed and safe. Members take turns in slots of `part_s`
 /// seconds.
 ///
 /// Fails only if a defragmentation or the preceding leadership transfer fails.
-pub async fn defragment_own(place: &Place, part_s: u32) -> Result<OwnTurn> {
+pub async fn auto_defragment(place: &SpaceTarget, part_s: u32) -> Result<AutoDefragOutcome> {
     // Backup runs already report an unresponsive member.
-    let Ok((own, id, members)) = worth_a_look(place).await else {
-        return Ok(OwnTurn::NotNow);
+    let Ok((own, id, members)) = defrag_candidate(place).await else {
+        return Ok(AutoDefragOutcome::NotNow);
     };
     let Some(own) = own else {
-        return Ok(OwnTurn::NothingToDo);
+        return Ok(AutoDefragOutcome::NothingToDo);
     };
-    let is_own_time = || is_own_time(&members, id, part_s, Timestamp::now());
+    let is_own_time = || is_in_defrag_slot(&members, id, part_s, Timestamp::now());
     if !is_own_time() {
-        return Ok(OwnTurn::NotNow);
+        return Ok(AutoDefragOutcome::NotNow);
     }
     // Blocks backups on this node until this function returns.
-    let Ok(Some(_lock)) = lock_now(place, &Disk::default()).await else {
-        return Ok(OwnTurn::NotNow);
+    let Ok(Some(_lock)) = try_lock_backups(place, &DiskWatchdog::default()).await else {
+        return Ok(AutoDefragOutcome::NotNow);
     };
     loop {
-        let Ok(facts) = look(place).await else {
-            return Ok(OwnTurn::NotNow);
+        let Ok(facts) = inspect_cluster(place).await else {
+            return Ok(AutoDefragOutcome::NotNow);
         };
-        let turn = match own_turn(&facts, reserve_bytes(place)) {
-            Err(obstacles) if obstacles.iter().all(Obstacle::can_pass) => {
-                return Ok(OwnTurn::NotNow);
+        let turn = match plan_auto_defrag(&facts, reserve_bytes(place)) {
+            Err(obstacles) if obstacles.iter().all(AutoDefragBlocker::is_transient) => {
+                return Ok(AutoDefragOutcome::NotNow);
             }
-            Err(obstacles) => return Ok(OwnTurn::Forbidden(obstacles)),
+            Err(obstacles) => return Ok(AutoDefragOutcome::Forbidden(obstacles)),
             Ok(turn) => turn,
         };
         // Inspecting the members takes a while, so this member's slot may have ended.
         match turn {
-            Turn::None => return Ok(OwnTurn::NothingToDo),
-            _ if !is_own_time() || has_readers(place, &facts).await => return Ok(OwnTurn::NotNow),
-            Turn::MoveLeader { from, to } => move_leader(&own, from, to).await?,
-            Turn::Defragment => {
-                let shrunk = shrink(&own, &facts.name_of(id)).await?;
-                return Ok(OwnTurn::Shrunk(shrunk));
+            AutoDefragAction::None => return Ok(AutoDefragOutcome::NothingToDo),
+            _ if !is_own_time() || has_snapshot_readers(place, &facts).await => {
+                return Ok(AutoDefragOutcome::NotNow);
+            }
+            AutoDefragAction::MoveLeader { from, to } => move_leader(&own, from, to).await?,
+            AutoDefragAction::Defragment => {
+                let shrunk = defragment_member(&own, &facts.member_name(id)).await?;
+                return Ok(AutoDefragOutcome::Shrunk(shrunk));
             }
         }
     }
@@ -69,11 +74,11 @@ pub async fn defragment_own(place: &Place, part_s: u32) -> Result<OwnTurn> {
 
 /// Returns a client for the local member if defragmentation could reclaim space, the member's ID,
 /// and the IDs of all members.
-async fn worth_a_look(place: &Place) -> Result<(Option<MemberClient>, u64, Vec<u64>)> {
+async fn defrag_candidate(place: &SpaceTarget) -> Result<(Option<MemberClient>, u64, Vec<u64>)> {
     let own = MemberClient::connect(&place.run.connection).await?;
     let status = own.status().await?;
     // A learner rejects the member list request, which etcd counts as a failure.
-    if status.learner || !can_win(status.db_bytes, status.in_use_bytes) {
+    if status.learner || !has_reclaimable_space(status.db_bytes, status.in_use_bytes) {
         return Ok((None, status.member_id, Vec::new()));
     }
     let members = own.members().await?.iter().map(|peer| peer.id).collect();
@@ -81,15 +86,15 @@ async fn worth_a_look(place: &Place) -> Result<(Option<MemberClient>, u64, Vec<u
 }
 
 /// Returns the space to keep free on etcd's disk. The kubelet evicts pods when it is nearly full.
-fn reserve_bytes(place: &Place) -> u64 {
+fn reserve_bytes(place: &SpaceTarget) -> u64 {
     let dir = place.run.data_dir.as_ref();
-    let space = dir.and_then(|dir| Space::at(dir).ok());
+    let space = dir.and_then(|dir| FilesystemSpace::measure(dir).ok());
     space.map_or(0, |space| space.default_reserve_bytes())
 }
 
 /// Returns whether any member is streaming a snapshot, in which case two would be slow at once.
-async fn has_readers(place: &Place, facts: &Facts) -> bool {
-    for (member, serving) in facts.serving() {
+async fn has_snapshot_readers(place: &SpaceTarget, facts: &ClusterSpace) -> bool {
+    for (member, serving) in facts.responding_members() {
         let metrics = place
             .metrics(member.id, member.is_here, &serving.endpoint)
             .await;

@@ -3,7 +3,7 @@
 //! Deletions are conditional on the UID, so recreated objects survive. A failure does not block
 //! other deletions, and rerunning the command resumes.
 
-use crate::plan::Deletion;
+use crate::plan::DeletableResource;
 use cluster_client::api_error_message;
 use futures::{StreamExt, stream};
 use kube::api::{
@@ -16,16 +16,16 @@ use std::time::{Duration, Instant};
 use text::escape::one_line;
 
 /// Larger pages take the API server too long if the objects are large.
-const PAGE: u32 = 500;
-const AT_ONCE: usize = 32;
-const TELL_EVERY: Duration = Duration::from_secs(5);
+const PAGE_SIZE: u32 = 500;
+const MAX_CONCURRENT_DELETES: usize = 32;
+const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// A busy API server rejects some requests.
-const TRIES: usize = 4;
-const TRY_AGAIN_AFTER: Duration = Duration::from_secs(2);
+const MAX_ATTEMPTS: usize = 4;
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// The maximum number of distinct failure reasons to report.
 const MAX_REASONS: usize = 5;
 /// A list must restart when its continue token expires, which takes a few minutes.
-const MAX_LISTS: usize = 100;
+const MAX_LIST_RESTARTS: usize = 100;
 
 type Metadata = PartialObjectMeta<DynamicObject>;
 
@@ -46,7 +46,7 @@ pub enum DeleteError {
 
 /// Progress in counting or deleting one resource type.
 #[derive(Debug)]
-pub enum Event {
+pub enum BulkDeleteEvent {
     Counting(String),
     NoSuchKind(String),
     Progress {
@@ -65,23 +65,23 @@ pub enum Event {
     },
 }
 
-impl fmt::Display for Event {
+impl fmt::Display for BulkDeleteEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Event::Counting(kind) => write!(f, "counting {kind}"),
-            Event::NoSuchKind(kind) => write!(f, "there are no {kind} in this cluster"),
-            Event::Progress {
+            BulkDeleteEvent::Counting(kind) => write!(f, "counting {kind}"),
+            BulkDeleteEvent::NoSuchKind(kind) => write!(f, "there are no {kind} in this cluster"),
+            BulkDeleteEvent::Progress {
                 kind,
                 deleted,
                 total,
             } => write!(f, "deleted {deleted} of {total} {kind}"),
-            Event::Deleted { kind, deleted } => write!(f, "deleted {deleted} {kind}"),
-            Event::SkippedNewer(kind) => write!(
+            BulkDeleteEvent::Deleted { kind, deleted } => write!(f, "deleted {deleted} {kind}"),
+            BulkDeleteEvent::SkippedNewer(kind) => write!(
                 f,
                 "skipped recently created or modified {kind}, because the backup may not contain \
                  them"
             ),
-            Event::SomeFailed { kind, reasons } => {
+            BulkDeleteEvent::SomeFailed { kind, reasons } => {
                 write!(f, "some {kind} could not be deleted: {reasons}")
             }
         }
@@ -89,8 +89,8 @@ impl fmt::Display for Event {
 }
 
 /// The objects of one resource type that were counted for deletion.
-pub struct Flood {
-    pub deletion: Deletion,
+pub struct DeletionCandidates {
+    pub deletion: DeletableResource,
     resource: ApiResource,
     /// The number of deletable objects.
     pub objects: u64,
@@ -108,19 +108,22 @@ struct Page {
 }
 
 #[derive(Default)]
-struct Outcome {
+struct BulkDeleteOutcome {
     deleted: u64,
     has_newer: bool,
     failed: BTreeMap<String, u64>,
 }
 
-impl Flood {
+impl DeletionCandidates {
     /// Counts the objects, or returns `None` if the cluster does not serve the resource type.
-    async fn count(client: &Client, deletion: Deletion) -> Result<Option<Self>, DeleteError> {
+    async fn count(
+        client: &Client,
+        deletion: DeletableResource,
+    ) -> Result<Option<Self>, DeleteError> {
         let kind = deletion.kind();
         let group = match discovery::group(client, deletion.group).await {
             Err(kube::Error::Discovery(_)) => return Ok(None),
-            group => group.map_err(|error| failed(&kind, error))?,
+            group => group.map_err(|error| list_error(&kind, error))?,
         };
         // A group's preferred version may not include all of its resources.
         let resources = group.resources_by_stability();
@@ -131,7 +134,7 @@ impl Flood {
         else {
             return Ok(None);
         };
-        let mut flood = Flood {
+        let mut flood = DeletionCandidates {
             deletion,
             resource,
             objects: 0,
@@ -147,14 +150,14 @@ impl Flood {
                     items: page,
                     more,
                     revision,
-                } = match flood.page(client, next).await {
-                    Err(error) if is_too_old(&error) && lists < MAX_LISTS => {
+                } = match flood.fetch_page(client, next).await {
+                    Err(error) if is_list_expired(&error) && lists < MAX_LIST_RESTARTS => {
                         lists += 1;
                         continue 'list;
                     }
-                    page => page.map_err(|error| failed(&kind, error))?,
+                    page => page.map_err(|error| list_error(&kind, error))?,
                 };
-                let held = page.iter().filter(|one| is_held(one)).count() as u64;
+                let held = page.iter().filter(|one| has_finalizers(one)).count() as u64;
                 flood.revision = revision;
                 flood.held += held;
                 flood.objects += page.len() as u64 - held;
@@ -166,20 +169,20 @@ impl Flood {
         }
     }
 
-    fn all(&self, client: &Client) -> Api<DynamicObject> {
+    fn cluster_wide_api(&self, client: &Client) -> Api<DynamicObject> {
         Api::all_with(client.clone(), &self.resource)
     }
 
     /// Fetches one page, retrying transient errors.
-    async fn page(&self, client: &Client, next: Option<String>) -> Result<Page, kube::Error> {
-        let mut params = ListParams::default().limit(PAGE);
+    async fn fetch_page(&self, client: &Client, next: Option<String>) -> Result<Page, kube::Error> {
+        let mut params = ListParams::default().limit(PAGE_SIZE);
         params.continue_token = next;
         let mut tries = 1;
         let list = loop {
-            match self.all(client).list_metadata(&params).await {
-                Err(error) if can_pass(&error) && tries < TRIES => {
+            match self.cluster_wide_api(client).list_metadata(&params).await {
+                Err(error) if is_transient(&error) && tries < MAX_ATTEMPTS => {
                     tries += 1;
-                    tokio::time::sleep(TRY_AGAIN_AFTER).await;
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
                 list => break list?,
             }
@@ -207,7 +210,7 @@ impl Flood {
     async fn delete_one(&self, client: &Client, one: &Metadata) -> Result<(), kube::Error> {
         let api = match one.namespace() {
             Some(namespace) => Api::namespaced_with(client.clone(), &namespace, &self.resource),
-            None => self.all(client),
+            None => self.cluster_wide_api(client),
         };
         let params = DeleteParams::background().preconditions(Preconditions {
             uid: one.uid(),
@@ -220,38 +223,44 @@ impl Flood {
         }
     }
 
-    async fn delete(&self, client: &Client, sink: &dyn Fn(Event)) -> Result<Outcome, DeleteError> {
+    async fn delete(
+        &self,
+        client: &Client,
+        sink: &dyn Fn(BulkDeleteEvent),
+    ) -> Result<BulkDeleteOutcome, DeleteError> {
         let kind = self.deletion.kind();
-        let mut outcome = Outcome::default();
+        let mut outcome = BulkDeleteOutcome::default();
         let mut told = Instant::now();
         let (mut next, mut lists, mut passes) = (None, 0, 1);
         loop {
             let Page {
                 items: page, more, ..
-            } = match self.page(client, next.take()).await {
-                Err(error) if is_too_old(&error) && lists < MAX_LISTS => {
+            } = match self.fetch_page(client, next.take()).await {
+                Err(error) if is_list_expired(&error) && lists < MAX_LIST_RESTARTS => {
                     lists += 1;
                     continue;
                 }
-                page => page.map_err(|error| failed(&kind, error))?,
+                page => page.map_err(|error| list_error(&kind, error))?,
             };
             let (newer, page): (Vec<_>, Vec<_>) = page
                 .into_iter()
-                .filter(|one| !is_held(one))
+                .filter(|one| !has_finalizers(one))
                 .partition(|one| self.is_newer(one));
             outcome.has_newer |= !newer.is_empty();
             let before = outcome.deleted;
             let mut deletions = stream::iter(&page)
                 .map(async |one| (one, self.delete_one(client, one).await))
-                .buffer_unordered(AT_ONCE);
+                .buffer_unordered(MAX_CONCURRENT_DELETES);
             while let Some((one, deleted)) = deletions.next().await {
                 match deleted {
                     Ok(()) => outcome.deleted += 1,
-                    Err(error) => outcome.add(&one.name_any(), &api_error_message(&error)),
+                    Err(error) => {
+                        outcome.record_failure(&one.name_any(), &api_error_message(&error))
+                    }
                 }
-                if told.elapsed() >= TELL_EVERY {
+                if told.elapsed() >= REPORT_INTERVAL {
                     told = Instant::now();
-                    sink(Event::Progress {
+                    sink(BulkDeleteEvent::Progress {
                         kind: kind.clone(),
                         deleted: outcome.deleted,
                         total: self.objects,
@@ -268,20 +277,20 @@ impl Flood {
             }
             next = more;
             if next.is_none() {
-                if outcome.failed.is_empty() || passes >= TRIES {
+                if outcome.failed.is_empty() || passes >= MAX_ATTEMPTS {
                     return Ok(outcome);
                 }
                 passes += 1;
                 // Start another pass to retry the failed deletions.
                 outcome.failed.clear();
-                tokio::time::sleep(TRY_AGAIN_AFTER).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         }
     }
 }
 
-impl Outcome {
-    fn add(&mut self, name: &str, message: &str) {
+impl BulkDeleteOutcome {
+    fn record_failure(&mut self, name: &str, message: &str) {
         // Strip the object's name so that identical reasons are grouped.
         let reason = message.replace(&format!("\"{name}\" "), "");
         let is_known = self.failed.contains_key(&reason);
@@ -301,23 +310,23 @@ impl Outcome {
     }
 }
 
-fn is_held(one: &Metadata) -> bool {
+fn has_finalizers(one: &Metadata) -> bool {
     !one.finalizers().is_empty()
 }
 
 /// Returns whether the list must restart because its revision was compacted.
-fn is_too_old(error: &kube::Error) -> bool {
+fn is_list_expired(error: &kube::Error) -> bool {
     matches!(error, kube::Error::Api(status) if status.code == 410)
 }
 
-fn can_pass(error: &kube::Error) -> bool {
+fn is_transient(error: &kube::Error) -> bool {
     match error {
         kube::Error::Api(status) => status.code == 429 || status.code >= 500,
         _ => true,
     }
 }
 
-fn failed(kind: &str, error: kube::Error) -> DeleteError {
+fn list_error(kind: &str, error: kube::Error) -> DeleteError {
     DeleteError::List {
         kind: kind.into(),
         error: Box::new(error),
@@ -327,15 +336,15 @@ fn failed(kind: &str, error: kube::Error) -> DeleteError {
 /// Counts the objects of each `wanted` resource type that the cluster serves.
 pub async fn count(
     client: &Client,
-    wanted: &[Deletion],
-    sink: &dyn Fn(Event),
-) -> Result<Vec<Flood>, DeleteError> {
+    wanted: &[DeletableResource],
+    sink: &dyn Fn(BulkDeleteEvent),
+) -> Result<Vec<DeletionCandidates>, DeleteError> {
     let mut floods = Vec::new();
     for deletion in wanted {
-        sink(Event::Counting(deletion.kind()));
-        match Flood::count(client, *deletion).await? {
+        sink(BulkDeleteEvent::Counting(deletion.kind()));
+        match DeletionCandidates::count(client, *deletion).await? {
             Some(flood) => floods.push(flood),
-            None => sink(Event::NoSuchKind(deletion.kind())),
+            None => sink(BulkDeleteEvent::NoSuchKind(deletion.kind())),
         }
     }
     Ok(floods)
@@ -343,22 +352,26 @@ pub async fn count(
 
 /// Deletes the counted objects, and returns the errors of the kinds that failed. The caller must
 /// take a backup between [`count`] and this call.
-pub async fn delete(client: &Client, floods: &[Flood], sink: &dyn Fn(Event)) -> Vec<DeleteError> {
+pub async fn delete(
+    client: &Client,
+    floods: &[DeletionCandidates],
+    sink: &dyn Fn(BulkDeleteEvent),
+) -> Vec<DeleteError> {
     let mut errors = Vec::new();
     for flood in floods {
         let kind = flood.deletion.kind();
         match flood.delete(client, sink).await {
             Ok(outcome) => {
-                sink(Event::Deleted {
+                sink(BulkDeleteEvent::Deleted {
                     kind: kind.clone(),
                     deleted: outcome.deleted,
                 });
                 if outcome.has_newer {
-                    sink(Event::SkippedNewer(kind.clone()));
+                    sink(BulkDeleteEvent::SkippedNewer(kind.clone()));
                 }
                 if !outcome.failed.is_empty() {
                     let reasons = outcome.reasons();
-                    sink(Event::SomeFailed { kind, reasons });
+                    sink(BulkDeleteEvent::SomeFailed { kind, reasons });
                 }
             }
             Err(error) => errors.push(error),

@@ -30,11 +30,11 @@ mod safety_backup;
 mod target;
 mod wait;
 
-pub use auto_defrag::{OwnTurn, defragment_own};
+pub use auto_defrag::{AutoDefragOutcome, auto_defragment};
 pub use error::SpaceError;
-pub use inspect::look;
-pub use member_ops::Shrunk;
-pub use reclaim::{Options, free};
-pub use safety_backup::{back_up_before_deletion, live_in, newest_of};
-pub use target::Place;
-pub use wait::look_when_running;
+pub use inspect::inspect_cluster;
+pub use member_ops::DefragOutcome;
+pub use reclaim::{ReclaimOptions, reclaim_space};
+pub use safety_backup::{back_up_before_deletion, measure_live_data, newest_cluster_backup};
+pub use target::SpaceTarget;
+pub use wait::inspect_when_running;

@@ -4,19 +4,19 @@
 //! releases it when it cannot renew the Lease, so the address disappears when etcd is full
 //! (kube-vip/kube-vip: `pkg/cluster/clusterLeaderElection.go`).
 
-use cluster_client::{api_error_message, with_time_limits};
+use cluster_client::{api_error_message, with_request_timeout};
 use host::host_root::HostRoot;
 use kube::Client;
-use kubeconfig::{Connection, Overrides, Settings};
+use kubeconfig::{ApiServerConnection, ConnectionSettings, KubeconfigOverrides};
 use platform::Platform;
-use platform::control_plane::OwnApiServer;
+use platform::control_plane::LocalApiServer;
 use std::path::Path;
 use std::time::Duration;
 use text::causes::with_causes;
 use text::escape::one_line;
 use tokio::time::error::Elapsed;
 
-const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
@@ -41,7 +41,7 @@ pub enum ConnectError {
     "cannot use this node's API server at {url}: {}; falling back to the address in the kubeconfig",
     with_causes(error)
 )]
-pub struct Fallback {
+pub struct ApiServerFallback {
     url: String,
     error: ConnectError,
 }
@@ -51,23 +51,23 @@ pub async fn connect(
     kubeconfig: Option<&Path>,
     platform: Platform,
     root: &HostRoot<'_>,
-    warn: &dyn Fn(Fallback),
+    warn: &dyn Fn(ApiServerFallback),
 ) -> Result<(Client, String), ConnectError> {
-    let admin = || platform.admin_kubeconfig().map(|path| root.target(path));
+    let admin = || platform.admin_kubeconfig().map(|path| root.resolve(path));
     let file = kubeconfig.map(Path::to_path_buf).or_else(admin);
-    let overrides = Overrides {
+    let overrides = KubeconfigOverrides {
         kubeconfig: Some(file.ok_or(ConnectError::NoKubeconfig)?),
-        ..Overrides::default()
+        ..KubeconfigOverrides::default()
     };
-    let connection = Connection::new(Settings::load(&overrides)?)?;
-    let client = with_time_limits(connection.client().await?, None);
+    let connection = ApiServerConnection::new(ConnectionSettings::load(&overrides)?)?;
+    let client = with_request_timeout(connection.client().await?, None);
     if kubeconfig.is_none()
-        && let Some(local) = OwnApiServer::from_manifest(root)
+        && let Some(local) = LocalApiServer::from_manifest(root)
     {
         let url = one_line(&local.url);
         match connect_at(&connection, &local.url).await {
             Ok(client) => return Ok((client, format!("{url} (this node's API server)"))),
-            Err(error) => warn(Fallback { url, error }),
+            Err(error) => warn(ApiServerFallback { url, error }),
         }
     }
     let settings = connection.settings();
@@ -77,10 +77,10 @@ pub async fn connect(
     Ok((client, one_line(&format!("{address}{context}"))))
 }
 
-async fn connect_at(connection: &Connection, url: &str) -> Result<Client, ConnectError> {
+async fn connect_at(connection: &ApiServerConnection, url: &str) -> Result<Client, ConnectError> {
     let connection = connection.direct_to(url.parse()?);
-    let client = with_time_limits(connection.client().await?, None);
-    tokio::time::timeout(ANSWER_WITHIN, client.apiserver_version())
+    let client = with_request_timeout(connection.client().await?, None);
+    tokio::time::timeout(PROBE_TIMEOUT, client.apiserver_version())
         .await?
         .map_err(|error| ConnectError::Api(Box::new(error)))?;
     Ok(client)

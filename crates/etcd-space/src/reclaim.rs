@@ -1,35 +1,40 @@
 //! Runs the steps that free space in etcd.
 
 use super::error::{Result, SpaceError};
-use super::wait::{is_interrupted_by_restart, look_when_ready};
+use super::wait::{inspect_when_ready, is_interrupted_by_restart};
 use crate::error::{bail, problem};
-use crate::member_ops::{Shrunk, move_leader, shrink};
-use crate::plan::{Done, Facts, Limits, Live, Pause, Refusal, Step, caveats, refusals, steps};
-use crate::safety_backup::{back_up, hold_up_backups, live_now, read_live};
-use crate::target::Place;
-use disk::Disk;
-use etcd_client::{AlarmKind, Connection, MemberClient};
-use recovery::{Console, RecoveryError, Shown, failed};
-use repository::change_log::{ChangeLog, Newest};
-use repository::directory::{Locked, Repository};
+use crate::member_ops::{DefragOutcome, defragment_member, move_leader};
+use crate::plan::{
+    ClusterSpace, LiveDataSize, PauseEstimate, ReclaimLimits, ReclaimProgress, ReclaimRefusal,
+    ReclaimStep, caveats, refusals, remaining_steps,
+};
+use crate::safety_backup::{
+    current_live_data, ensure_backup, measure_live_data_with_timeout, wait_and_lock_backups,
+};
+use crate::target::SpaceTarget;
+use disk::DiskWatchdog;
+use etcd_client::{AlarmKind, ConnectionConfig, MemberClient};
+use recovery::{Console, ConsoleMessage, RecoveryError, error_context};
+use repository::change_log::{ChangeLog, SyncOutcome};
+use repository::directory::{LockedRepository, Repository};
 use std::time::{Duration, Instant};
 use text::escape::size;
 
 /// Time to wait for other clients to finish reading a snapshot.
-const READ_WITHIN: Duration = Duration::from_secs(600);
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const SNAPSHOT_READER_TIMEOUT: Duration = Duration::from_secs(600);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Time allowed for the local backup server to log the newest changes.
-const LOGGED_WITHIN: Duration = Duration::from_secs(15);
+const CHANGE_LOG_TIMEOUT: Duration = Duration::from_secs(15);
 /// Interval between progress messages while watching for a new alarm.
-const TELL_EVERY: Duration = Duration::from_secs(15);
-const MAX_MOVES: u32 = 5;
+const REPORT_INTERVAL: Duration = Duration::from_secs(15);
+const MAX_LEADER_TRANSFERS: u32 = 5;
 /// The number of retries for steps interrupted by a member restart.
 const MAX_RETRIES: u32 = 5;
 
 /// The user's options for freeing space.
 #[derive(Debug, Clone, Copy)]
-pub struct Options {
-    pub limits: Limits,
+pub struct ReclaimOptions {
+    pub limits: ReclaimLimits,
     /// Whether to proceed without an up-to-date backup.
     pub without_backup: bool,
     /// How long to watch for a new alarm afterward.
@@ -38,16 +43,20 @@ pub struct Options {
 
 /// Makes etcd writable again and returns its resulting space usage. After a refusal or a failed
 /// step, calling this again resumes.
-pub async fn free(place: &Place, options: Options, console: &dyn Console) -> Result<Facts> {
-    let mut run = Run {
+pub async fn reclaim_space(
+    place: &SpaceTarget,
+    options: ReclaimOptions,
+    console: &dyn Console,
+) -> Result<ClusterSpace> {
+    let mut run = ReclaimRun {
         place,
         options,
         console,
-        done: Done {
+        done: ReclaimProgress {
             is_backed_up: options.without_backup,
-            ..Done::default()
+            ..ReclaimProgress::default()
         },
-        disk: Disk::default(),
+        disk: DiskWatchdog::default(),
         live: None,
         revision: None,
         lock: None,
@@ -55,17 +64,17 @@ pub async fn free(place: &Place, options: Options, console: &dyn Console) -> Res
         moves: 0,
     };
     // This also waits for any defragmentation that an earlier run started.
-    let mut facts = run.look_when_well().await?;
-    run.live = live_now(place, &run.disk, &facts, console).await;
+    let mut facts = run.inspect_when_stable().await?;
+    run.live = current_live_data(place, &run.disk, &facts, console).await;
     facts.live = run.live;
     run.check(&facts)?;
-    let all = steps(&facts, &run.done);
+    let all = remaining_steps(&facts, &run.done);
     if !all.is_empty() {
         run.confirm(&facts, &all)?;
     }
     let mut retries = 0;
     while let Some(step) = run.next(&facts) {
-        if let Err(error) = run.go(&facts, step).await {
+        if let Err(error) = run.run_step(&facts, step).await {
             retries += 1;
             if retries > MAX_RETRIES || !is_interrupted_by_restart(place, &error).await {
                 return Err(error);
@@ -73,42 +82,42 @@ pub async fn free(place: &Place, options: Options, console: &dyn Console) -> Res
             console.report("a member restarted during this step; retrying the step");
         }
         run.is_begun = true;
-        facts = run.look_when_well().await?;
+        facts = run.inspect_when_stable().await?;
         run.check(&facts)?;
     }
     run.lock = None;
-    run.prove(&facts, !all.is_empty()).await?;
+    run.verify_writable(&facts, !all.is_empty()).await?;
     Ok(facts)
 }
 
-struct Run<'r> {
-    place: &'r Place,
-    options: Options,
+struct ReclaimRun<'r> {
+    place: &'r SpaceTarget,
+    options: ReclaimOptions,
     console: &'r dyn Console,
-    done: Done,
+    done: ReclaimProgress,
     /// The disk that holds the backups.
-    disk: Disk,
-    live: Option<Live>,
+    disk: DiskWatchdog,
+    live: Option<LiveDataSize>,
     /// The revision to compact to, which a verified backup covers.
     revision: Option<i64>,
     /// Blocks backups on this node and concurrent runs.
-    lock: Option<Locked>,
+    lock: Option<LockedRepository>,
     /// Whether a step has run, which means that etcd has responded before.
     is_begun: bool,
     /// The number of leadership transfers so far.
     moves: u32,
 }
 
-impl Run<'_> {
-    fn refusals(&self, facts: &Facts) -> Vec<Refusal> {
+impl ReclaimRun<'_> {
+    fn refusals(&self, facts: &ClusterSpace) -> Vec<ReclaimRefusal> {
         let is_well = facts.revision.is_some() && facts.alarms.is_empty();
-        match is_well && steps(facts, &self.done).is_empty() {
+        match is_well && remaining_steps(facts, &self.done).is_empty() {
             true => Vec::new(),
             false => refusals(facts, &self.done, self.options.limits),
         }
     }
 
-    fn check(&self, facts: &Facts) -> Result<()> {
+    fn check(&self, facts: &ClusterSpace) -> Result<()> {
         match self.refusals(facts) {
             refusals if refusals.is_empty() => Ok(()),
             refusals => Err(SpaceError::Refused(refusals)),
@@ -117,33 +126,33 @@ impl Run<'_> {
 
     /// Inspects the cluster once transient conditions have cleared. A member needs a moment to
     /// recover from defragmentation.
-    async fn look_when_well(&self) -> Result<Facts> {
-        let with_live = |facts: Facts| Facts {
+    async fn inspect_when_stable(&self) -> Result<ClusterSpace> {
+        let with_live = |facts: ClusterSpace| ClusterSpace {
             live: self.live,
             ..facts
         };
-        let refusals = |facts: &Facts| self.refusals(&with_live(facts.clone()));
-        let facts = look_when_ready(self.place, self.console, self.is_begun, refusals).await?;
+        let refusals = |facts: &ClusterSpace| self.refusals(&with_live(facts.clone()));
+        let facts = inspect_when_ready(self.place, self.console, self.is_begun, refusals).await?;
         Ok(with_live(facts))
     }
 
-    fn confirm(&self, facts: &Facts, all: &[Step]) -> Result<()> {
+    fn confirm(&self, facts: &ClusterSpace, all: &[ReclaimStep]) -> Result<()> {
         let plan: Vec<_> = all
             .iter()
             .enumerate()
-            .map(|(index, step)| [(index + 1).to_string(), step.text()])
+            .map(|(index, step)| [(index + 1).to_string(), step.describe()])
             .collect();
-        self.console.show(Shown::Plan(&plan));
+        self.console.show(ConsoleMessage::Plan(&plan));
         let others: Vec<_> = facts
-            .serving()
+            .responding_members()
             .filter(|(member, serving)| {
                 let is_shrunk =
-                    |step: &Step| matches!(step, Step::Defragment { id, .. } if *id == member.id);
+                    |step: &ReclaimStep| matches!(step, ReclaimStep::Defragment { id, .. } if *id == member.id);
                 serving.free_disk_bytes.is_none() && all.iter().any(is_shrunk)
             })
             .map(|(member, serving)| {
-                let needed = size(facts.remaining_bytes(serving));
-                format!("{} needs {needed}", facts.name_of(member.id))
+                let needed = size(facts.size_after_defrag(serving));
+                format!("{} needs {needed}", facts.member_name(member.id))
             })
             .collect();
         let disks = match others.is_empty() {
@@ -156,8 +165,8 @@ impl Run<'_> {
             ),
         };
         let here = facts.members.iter().find(|member| member.is_here);
-        let here = here.map_or_else(String::new, |member| facts.name_of(member.id));
-        let is_defragmented = |step: &Step| matches!(step, Step::Defragment { .. });
+        let here = here.map_or_else(String::new, |member| facts.member_name(member.id));
+        let is_defragmented = |step: &ReclaimStep| matches!(step, ReclaimStep::Defragment { .. });
         let clients = match all.iter().any(is_defragmented) {
             true => {
                 " Each member will be unavailable while it is being defragmented. Its clients \
@@ -176,15 +185,15 @@ impl Run<'_> {
     }
 
     /// Returns the next step, except for the final test write, which always runs separately.
-    fn next(&self, facts: &Facts) -> Option<Step> {
-        let mut steps = steps(facts, &self.done).into_iter();
-        steps.next().filter(|step| *step != Step::TryWrite)
+    fn next(&self, facts: &ClusterSpace) -> Option<ReclaimStep> {
+        let mut steps = remaining_steps(facts, &self.done).into_iter();
+        steps.next().filter(|step| *step != ReclaimStep::TryWrite)
     }
 
-    async fn go(&mut self, facts: &Facts, step: Step) -> Result<()> {
+    async fn run_step(&mut self, facts: &ClusterSpace, step: ReclaimStep) -> Result<()> {
         match step {
-            Step::BackUp => {
-                let made = back_up(self.place, &self.disk, facts, self.console).await;
+            ReclaimStep::BackUp => {
+                let made = ensure_backup(self.place, &self.disk, facts, self.console).await;
                 let made = made.map_err(|error| {
                     problem!(
                         "{error}\nTo continue without a backup, use --without-backup. \
@@ -199,9 +208,9 @@ impl Run<'_> {
                     true => Some(reached),
                     false => facts.revision.or(Some(reached)),
                 };
-                let live = read_live(made.path, made.record, facts).await;
+                let live = measure_live_data_with_timeout(made.path, made.record, facts).await;
                 // Assume that little is deleted from here on.
-                self.live = live.map(|live| Live {
+                self.live = live.map(|live| LiveDataSize {
                     is_current: made.is_current,
                     is_limit: true,
                     ..live
@@ -209,66 +218,72 @@ impl Run<'_> {
                 self.done.is_backed_up = true;
                 Ok(())
             }
-            Step::Compact => {
+            ReclaimStep::Compact => {
                 self.lock_backups().await?;
                 self.compact(facts).await
             }
-            Step::MoveLeader { from, to, member } => {
+            ReclaimStep::MoveLeader { from, to, member } => {
                 self.console
                     .report(&format!("transferring leadership to {member}"));
                 self.move_leader(facts, from, to).await
             }
-            Step::Defragment {
+            ReclaimStep::Defragment {
                 id, member, pause, ..
             } => self.defragment(facts, (id, &member), pause).await,
             // The alarm returned immediately.
-            Step::ClearAlarm if self.done.is_alarm_cleared => Err(is_back().into()),
-            Step::ClearAlarm => {
-                let own = self.member(facts, None).await?;
+            ReclaimStep::ClearAlarm if self.done.is_alarm_cleared => {
+                Err(alarm_returned_error().into())
+            }
+            ReclaimStep::ClearAlarm => {
+                let own = self.connect_to_member(facts, None).await?;
                 for member in facts.clearable_alarms() {
-                    own.clear_no_space(member).await?;
+                    own.disarm_no_space_alarm(member).await?;
                 }
                 self.done.is_alarm_cleared = true;
                 self.console.report("cleared the NOSPACE alarm");
                 Ok(())
             }
-            Step::TryWrite => Ok(()),
+            ReclaimStep::TryWrite => Ok(()),
         }
     }
 
     async fn lock_backups(&mut self) -> Result<()> {
         if self.lock.is_none() {
-            self.lock = hold_up_backups(self.place, &self.disk, self.console).await?;
+            self.lock = wait_and_lock_backups(self.place, &self.disk, self.console).await?;
         }
         Ok(())
     }
 
     /// Connects to member `id`, or to the local member if `id` is `None`.
-    async fn member(&self, facts: &Facts, id: Option<u64>) -> Result<MemberClient> {
+    async fn connect_to_member(
+        &self,
+        facts: &ClusterSpace,
+        id: Option<u64>,
+    ) -> Result<MemberClient> {
         let connection = match id {
             None => self.place.run.connection.clone(),
-            Some(id) => self.way_to(facts, id)?,
+            Some(id) => self.member_connection(facts, id)?,
         };
         Ok(MemberClient::connect(&connection).await?)
     }
 
-    fn way_to(&self, facts: &Facts, id: u64) -> Result<Connection> {
-        let mut serving = facts.serving();
+    fn member_connection(&self, facts: &ClusterSpace, id: u64) -> Result<ConnectionConfig> {
+        let mut serving = facts.responding_members();
         let found = serving.find(|(member, _)| member.id == id);
         let (_, serving) =
-            found.ok_or_else(|| problem!("{} is no longer responding", facts.name_of(id)))?;
+            found.ok_or_else(|| problem!("{} is no longer responding", facts.member_name(id)))?;
         Ok(self.place.connection_to(&serving.endpoint))
     }
 
-    async fn compact(&mut self, facts: &Facts) -> Result<()> {
+    async fn compact(&mut self, facts: &ClusterSpace) -> Result<()> {
         let revision = self.revision.or(facts.revision);
         let revision =
             revision.ok_or_else(|| problem!("cannot determine the current etcd revision"))?;
         // Keep the newest change: if it is a deletion, a watch that resumes there would miss it
         // (etcd-io/etcd#17780). The exception is a change to many keys, because a bulk deletion may
         // be all that frees space.
-        let own = self.member(facts, None).await?;
-        let revision = match own.has_several_changes(revision).await {
+        let own = self.connect_to_member(facts, None).await?;
+        let revision = match own.changed_multiple_keys(revision).await {
             Ok(true) => revision,
             _ => revision.saturating_sub(1),
         };
@@ -276,10 +291,13 @@ impl Run<'_> {
         self.console
             .report(&format!("compacting up to revision {revision}"));
         // Each member compacts independently, and defragmenting it earlier would free nothing.
-        for (member, _) in facts.serving() {
-            let client = self.member(facts, Some(member.id)).await?;
-            let what = format!("compaction failed on {}", facts.name_of(member.id));
-            client.compact(revision).await.map_err(failed(what))?;
+        for (member, _) in facts.responding_members() {
+            let client = self.connect_to_member(facts, Some(member.id)).await?;
+            let what = format!("compaction failed on {}", facts.member_name(member.id));
+            client
+                .compact(revision)
+                .await
+                .map_err(error_context(what))?;
         }
         self.done.is_compacted = true;
         Ok(())
@@ -290,14 +308,17 @@ impl Run<'_> {
         let backups = self.place.backup_path.clone();
         let reading = move || {
             let repository = Repository::open(&backups).ok()?;
-            Some(ChangeLog::of(&repository).read_now(&repository, LOGGED_WITHIN))
+            Some(
+                ChangeLog::for_repository(&repository)
+                    .request_sync(&repository, CHANGE_LOG_TIMEOUT),
+            )
         };
         let read = self
             .disk
             .run("reading the most recent changes", reading)
             .await;
-        let read = read.unwrap_or_else(|hangs| Some(Newest::Unknown(hangs.to_string())));
-        if let Some(Newest::Unknown(problem)) = read {
+        let read = read.unwrap_or_else(|hangs| Some(SyncOutcome::Unknown(hangs.to_string())));
+        if let Some(SyncOutcome::Unknown(problem)) = read {
             let place = match self.options.without_backup {
                 true => "may be lost",
                 false => "may be available only in the backup",
@@ -311,18 +332,18 @@ impl Run<'_> {
 
     async fn defragment(
         &mut self,
-        facts: &Facts,
+        facts: &ClusterSpace,
         (id, name): (u64, &str),
-        pause: Pause,
+        pause: PauseEstimate,
     ) -> Result<()> {
         self.lock_backups().await?;
-        if self.has_waited_for_snapshots(facts, (id, name)).await? {
+        if self.wait_for_snapshot_readers(facts, (id, name)).await? {
             // The cluster may have changed during the wait, so inspect it again.
             return Ok(());
         }
-        let client = self.member(facts, Some(id)).await?;
+        let client = self.connect_to_member(facts, Some(id)).await?;
         let status = client.status().await?;
-        let mut looked = facts.serving();
+        let mut looked = facts.responding_members();
         let has_shrunk = looked.any(|(one, was)| one.id == id && status.db_bytes < was.size_bytes);
         if has_shrunk || status.leader == id && facts.members.len() > 1 {
             // Something else defragmented the member or it became the leader, so inspect again.
@@ -332,11 +353,11 @@ impl Run<'_> {
             "defragmenting {name} (may take up to {}s)",
             pause.longest_s
         ));
-        let Shrunk {
+        let DefragOutcome {
             before_bytes,
             after_bytes,
             took,
-        } = shrink(&client, name).await?;
+        } = defragment_member(&client, name).await?;
         self.done.defragmented.insert(id);
         self.console.report(&format!(
             "defragmented {name}: database size is now {} (was {}); took {:.1}s",
@@ -348,12 +369,12 @@ impl Run<'_> {
     }
 
     /// Waits until no client is reading a snapshot from the member. Returns whether it had to wait.
-    async fn has_waited_for_snapshots(
+    async fn wait_for_snapshot_readers(
         &self,
-        facts: &Facts,
+        facts: &ClusterSpace,
         (id, name): (u64, &str),
     ) -> Result<bool> {
-        let endpoint = self.way_to(facts, id)?.endpoint;
+        let endpoint = self.member_connection(facts, id)?.endpoint;
         let is_here = facts.members.iter().any(|one| one.id == id && one.is_here);
         let since = Instant::now();
         let mut has_waited = false;
@@ -363,7 +384,7 @@ impl Run<'_> {
             if metrics.open_snapshots.unwrap_or_default() == 0 {
                 return Ok(has_waited);
             }
-            if since.elapsed() >= READ_WITHIN {
+            if since.elapsed() >= SNAPSHOT_READER_TIMEOUT {
                 bail!(
                     "cannot defragment {name}: a client is still reading a snapshot from this \
                      member. Stop that client (for example `etcdctl snapshot save` or another \
@@ -376,30 +397,30 @@ impl Run<'_> {
                      is reading a snapshot from it, and defragmenting now would block the member"
                 ));
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    async fn move_leader(&mut self, facts: &Facts, from: u64, to: u64) -> Result<()> {
+    async fn move_leader(&mut self, facts: &ClusterSpace, from: u64, to: u64) -> Result<()> {
         self.moves += 1;
-        if self.moves > MAX_MOVES {
+        if self.moves > MAX_LEADER_TRANSFERS {
             bail!(
                 "cannot defragment {}: leadership keeps returning to it after being \
                  transferred; check the other members for disk or network problems",
-                facts.name_of(from)
+                facts.member_name(from)
             );
         }
-        let leader = self.member(facts, Some(from)).await?;
+        let leader = self.connect_to_member(facts, Some(from)).await?;
         move_leader(&leader, from, to).await
     }
 
     /// Performs a test write, then watches for alarms, because the client that filled etcd may do
     /// so again.
-    async fn prove(&self, facts: &Facts, was_full: bool) -> Result<()> {
-        let own = self.member(facts, None).await?;
-        if !own.takes_writes().await? {
+    async fn verify_writable(&self, facts: &ClusterSpace, was_full: bool) -> Result<()> {
+        let own = self.connect_to_member(facts, None).await?;
+        if !own.accepts_writes().await? {
             check_alarms(&own, facts).await?;
-            return Err(is_back().into());
+            return Err(alarm_returned_error().into());
         }
         if !was_full || self.options.watch_for.is_zero() {
             return Ok(());
@@ -415,10 +436,10 @@ impl Run<'_> {
             if left.is_zero() {
                 return Ok(());
             }
-            tokio::time::sleep(left.min(LOOK_EVERY * 4)).await;
+            tokio::time::sleep(left.min(POLL_INTERVAL * 4)).await;
             // Reconnect, because etcd's auth token may have expired.
-            check_alarms(&self.member(facts, None).await?, facts).await?;
-            if told.elapsed() >= TELL_EVERY {
+            check_alarms(&self.connect_to_member(facts, None).await?, facts).await?;
+            if told.elapsed() >= REPORT_INTERVAL {
                 told = Instant::now();
                 self.console
                     .report(&format!("no new alarms, {}s remaining", left.as_secs()));
@@ -428,23 +449,23 @@ impl Run<'_> {
 }
 
 /// Fails if etcd has raised an alarm again.
-async fn check_alarms(own: &MemberClient, facts: &Facts) -> Result<()> {
+async fn check_alarms(own: &MemberClient, facts: &ClusterSpace) -> Result<()> {
     let alarms = own.alarms().await?;
     let Some(alarm) = alarms.first() else {
         return Ok(());
     };
-    let member = facts.name_of(alarm.member_id);
+    let member = facts.member_name(alarm.member_id);
     let is_elsewhere = facts.loopback_only().any(|one| one.id == alarm.member_id);
     let refusal = match alarm.kind {
-        AlarmKind::NoSpace if is_elsewhere => Refusal::AlarmElsewhere { member },
-        AlarmKind::NoSpace => return Err(is_back().into()),
-        AlarmKind::Corrupt => Refusal::Corrupt { member },
+        AlarmKind::NoSpace if is_elsewhere => ReclaimRefusal::AlarmElsewhere { member },
+        AlarmKind::NoSpace => return Err(alarm_returned_error().into()),
+        AlarmKind::Corrupt => ReclaimRefusal::Corrupt { member },
         AlarmKind::Other(kind) => bail!("member {member} has raised an alarm of type {kind}"),
     };
     Err(SpaceError::Refused(vec![refusal]))
 }
 
-fn is_back() -> RecoveryError {
+fn alarm_returned_error() -> RecoveryError {
     problem!(
         "etcd has exceeded its quota again, probably because a client is writing heavily. \
          Identify the client with `etcd-lifeboat top`, stop it, and try again"

@@ -1,7 +1,7 @@
 //! Runs `etcd-lifeboat space` in the pod of a backup server. No pod can start under the NOSPACE
 //! alarm, but running pods keep working.
 
-use cluster_client::names::REPOSITORY;
+use cluster_client::names::HOST_BACKUP_DIR;
 use cluster_client::pods::exec::{self, ExecError, Said};
 use kube::Client;
 use serde::de::DeserializeOwned;
@@ -9,12 +9,12 @@ use std::time::Duration;
 use text::causes::with_causes;
 
 /// Allows time to read a large backup.
-const LOOKS_WITHIN: Duration = Duration::from_secs(300);
+const INSPECT_IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 /// Steps report only when they start, and backing up or defragmenting a large etcd takes minutes.
-const SILENT_AT_MOST: Duration = Duration::from_secs(1800);
+const STEP_IDLE_TIMEOUT: Duration = Duration::from_secs(1800);
 
 #[derive(Debug, thiserror::Error)]
-pub enum RemoteError {
+pub enum RemoteSpaceError {
     #[error(transparent)]
     Exec(#[from] ExecError),
     #[error("cannot determine whether the operation completed; rerun the command to resume it")]
@@ -43,24 +43,24 @@ pub enum RemoteError {
 }
 
 /// The backup server of one node.
-pub struct BackupServer<'c> {
+pub struct RemoteSpaceClient<'c> {
     pub node: String,
     client: &'c Client,
     /// Receives the command's progress messages.
     progress: &'c dyn Fn(&str),
 }
 
-impl<'c> BackupServer<'c> {
+impl<'c> RemoteSpaceClient<'c> {
     /// Returns the first server on which [`Self::inspect`] succeeds, and its report.
-    pub async fn first<R: DeserializeOwned>(
+    pub async fn first_available<R: DeserializeOwned>(
         client: &'c Client,
         nodes: Vec<String>,
         command: &[String],
         progress: &'c dyn Fn(&str),
-    ) -> Result<(Self, R), RemoteError> {
+    ) -> Result<(Self, R), RemoteSpaceError> {
         let mut problems = Vec::new();
         for node in nodes {
-            let server = BackupServer {
+            let server = RemoteSpaceClient {
                 node,
                 client,
                 progress,
@@ -70,23 +70,23 @@ impl<'c> BackupServer<'c> {
                 Err(error) => problems.push(format!("{}: {}", server.node, with_causes(&error))),
             }
         }
-        Err(RemoteError::NoServer(problems))
+        Err(RemoteSpaceError::NoServer(problems))
     }
 
     async fn run(&self, command: &[String], silent_at_most: Duration) -> Result<Said, ExecError> {
         let pod = exec::find(self.client, &self.node).await?;
         let command: Vec<_> = command.iter().map(String::as_str).collect();
-        let mut process = exec::start(self.client, &pod, REPOSITORY, &command).await?;
+        let mut process = exec::start(self.client, &pod, HOST_BACKUP_DIR, &command).await?;
         exec::watch(&mut process, silent_at_most, self.progress).await
     }
 
     /// Takes the verified backup that precedes a deletion.
-    pub async fn back_up(&self) -> Result<(), RemoteError> {
+    pub async fn back_up(&self) -> Result<(), RemoteSpaceError> {
         let command = ["space".to_string(), "--only-back-up".into()];
-        let said = self.run(&command, SILENT_AT_MOST).await?;
+        let said = self.run(&command, STEP_IDLE_TIMEOUT).await?;
         match said.has_succeeded {
             true => Ok(()),
-            false => Err(RemoteError::Backup {
+            false => Err(RemoteSpaceError::Backup {
                 node: self.node.clone(),
                 message: said.complaint,
             }),
@@ -94,23 +94,33 @@ impl<'c> BackupServer<'c> {
     }
 
     /// Runs a read-only command and parses its JSON report.
-    pub async fn inspect<R: DeserializeOwned>(&self, command: &[String]) -> Result<R, RemoteError> {
-        parse_report(self.run(command, LOOKS_WITHIN).await?)
+    pub async fn inspect<R: DeserializeOwned>(
+        &self,
+        command: &[String],
+    ) -> Result<R, RemoteSpaceError> {
+        parse_report(self.run(command, INSPECT_IDLE_TIMEOUT).await?)
     }
 
     /// Runs a command that frees space and parses its JSON report.
-    pub async fn free<R: DeserializeOwned>(&self, command: &[String]) -> Result<R, RemoteError> {
-        let said = self.run(command, SILENT_AT_MOST).await;
-        parse_report(said.map_err(RemoteError::OutcomeUnknown)?)
+    pub async fn reclaim<R: DeserializeOwned>(
+        &self,
+        command: &[String],
+    ) -> Result<R, RemoteSpaceError> {
+        let said = self.run(command, STEP_IDLE_TIMEOUT).await;
+        parse_report(said.map_err(RemoteSpaceError::OutcomeUnknown)?)
     }
 }
 
 /// Ignores the exit code if there is a report, because it also signals that space must be freed.
-fn parse_report<R: DeserializeOwned>(said: Said) -> Result<R, RemoteError> {
+fn parse_report<R: DeserializeOwned>(said: Said) -> Result<R, RemoteSpaceError> {
     let report = serde_json::from_slice(&said.stdout);
     report.map_err(|error| match said.complaint {
-        Some(message) if exec::Unsupported::detect(&message) == Some(exec::Unsupported::Command) => RemoteError::TooOld,
-        Some(message) => RemoteError::Command(message),
-        None => RemoteError::Parse(error),
+        Some(message)
+            if exec::Unsupported::detect(&message) == Some(exec::Unsupported::Command) =>
+        {
+            RemoteSpaceError::TooOld
+        }
+        Some(message) => RemoteSpaceError::Command(message),
+        None => RemoteSpaceError::Parse(error),
     })
 }

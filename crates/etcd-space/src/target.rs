@@ -1,36 +1,36 @@
 //! Describes how to reach the cluster and its backups from this node.
 
-use backup::RunSettings;
-use etcd_client::{Connection, Metrics, local_metrics, peer_metrics};
+use backup::BackupRunSettings;
+use etcd_client::{ConnectionConfig, MemberMetrics, local_metrics, peer_metrics};
 use platform::Platform;
 use std::path::PathBuf;
 
 /// The local member and its backup directory.
 #[derive(Clone)]
-pub struct Place {
+pub struct SpaceTarget {
     pub platform: Platform,
     /// The connection and backup settings for the local member.
-    pub run: RunSettings,
+    pub run: BackupRunSettings,
     pub backup_path: PathBuf,
     /// The quota to assume for members that do not report one.
     pub quota_bytes: Option<u64>,
 }
 
-impl Place {
+impl SpaceTarget {
     /// Returns connection settings for another member. All members share one CA.
-    pub(super) fn connection_to(&self, endpoint: &str) -> Connection {
-        Connection {
+    pub(super) fn connection_to(&self, endpoint: &str) -> ConnectionConfig {
+        ConnectionConfig {
             endpoint: endpoint.into(),
             ..self.run.connection.clone()
         }
     }
 
-    pub(super) async fn local_metrics(&self) -> Metrics {
+    pub(super) async fn local_metrics(&self) -> MemberMetrics {
         local_metrics(&self.run.connection, &self.run.metrics_urls).await
     }
 
     /// Fetches the metrics of member `id`. `is_here` indicates the local member.
-    pub(super) async fn metrics(&self, id: u64, is_here: bool, endpoint: &str) -> Metrics {
+    pub(super) async fn metrics(&self, id: u64, is_here: bool, endpoint: &str) -> MemberMetrics {
         if is_here {
             self.local_metrics().await
         } else {

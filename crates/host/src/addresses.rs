@@ -1,20 +1,20 @@
 //! Determines whether an address belongs to this node.
 
-use etcd_client::host_of;
+use etcd_client::parse_url_host;
 use std::net::{IpAddr, UdpSocket};
 
 #[must_use]
-pub fn is_here(endpoint: &str) -> bool {
-    let host = host_of(endpoint);
+pub fn is_local_endpoint(endpoint: &str) -> bool {
+    let host = parse_url_host(endpoint);
     match host.parse::<IpAddr>() {
-        Ok(address) => is_own_address(address),
+        Ok(address) => is_local_address(address),
         Err(_) => host == "localhost",
     }
 }
 
 /// Tests the address by binding to it. If the kernel allows binding to any address
 /// (`ip_nonlocal_bind`, as used with keepalived), consults its routing table instead.
-fn is_own_address(address: IpAddr) -> bool {
+fn is_local_address(address: IpAddr) -> bool {
     let (family, table) = match address {
         IpAddr::V4(_) => ("ipv4", "/proc/net/fib_trie"),
         IpAddr::V6(_) => ("ipv6", "/proc/net/if_inet6"),
@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn own_addresses_are_known_where_every_address_can_be_bound() {
+    fn finds_local_addresses_in_kernel_tables() {
         let v4 = "Local:\n  +-- 0.0.0.0/0 3 0 5\n     |-- 10.0.0.0\n        /24 link UNICAST\n     |-- 10.0.0.7\n        /32 host LOCAL\n     |-- 10.0.0.255\n        /32 link BROADCAST\n";
         for (address, own) in [
             ("10.0.0.7", true),

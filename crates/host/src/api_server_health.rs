@@ -2,15 +2,15 @@
 //!
 //! The request uses the etcd client's channel type, which avoids a second HTTP client.
 
-use etcd_client::Connection;
+use etcd_client::ConnectionConfig;
 use etcd_client::MemberError;
-use etcd_client::channel::{DIAL_TIMEOUT, causes, open};
+use etcd_client::channel::{DIAL_TIMEOUT, format_error_chain, open};
 use std::future::poll_fn;
 use tonic::body::Body;
 use tonic::codegen::{Service, http};
 
 /// Queries `/readyz`. Returns `None` if the API server is ready, and otherwise the HTTP status.
-pub async fn readiness(connection: &Connection) -> Result<Option<u16>, MemberError> {
+pub async fn check_readiness(connection: &ConnectionConfig) -> Result<Option<u16>, MemberError> {
     let asked = async {
         let (url, mut channel) = open(connection).await?;
         let failed = |problem: String| MemberError::Endpoint {
@@ -21,9 +21,11 @@ pub async fn readiness(connection: &Connection) -> Result<Option<u16>, MemberErr
         let request = request.map_err(|error| failed(error.to_string()))?;
         poll_fn(|context| channel.poll_ready(context))
             .await
-            .map_err(|error| failed(causes(&error)))?;
+            .map_err(|error| failed(format_error_chain(&error)))?;
         let answer = channel.call(request).await;
-        let status = answer.map_err(|error| failed(causes(&error)))?.status();
+        let status = answer
+            .map_err(|error| failed(format_error_chain(&error)))?
+            .status();
         Ok((!status.is_success()).then_some(status.as_u16()))
     };
     let within = DIAL_TIMEOUT;

@@ -1,8 +1,8 @@
 //! Checks whether clients will accept the certificate of a server on this node.
 
-use etcd_client::Trust;
+use etcd_client::GoCompatibleVerifier;
 use etcd_client::tls::pem_file::read_certificates;
-use platform::control_plane::OwnCertificate;
+use platform::control_plane::ServerCertificate;
 use rustls::CertificateError;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -19,19 +19,19 @@ pub enum CertificateProblem {
 
 /// Checks a server certificate for `host` at a Unix time. Returns `None` if it is valid.
 #[must_use]
-pub fn problem_of(
-    certificate: &OwnCertificate,
+pub fn check_certificate(
+    certificate: &ServerCertificate,
     host: &str,
     now_seconds: u64,
 ) -> Option<CertificateProblem> {
-    let OwnCertificate { file, ca_file } = certificate;
+    let ServerCertificate { file, ca_file } = certificate;
     let unknown = |problem: String| Some(CertificateProblem::Unknown(problem));
     let refused = |problem: String| Some(CertificateProblem::Refused(problem));
     let (chain, authorities) = match (read(file), read(ca_file)) {
         (Ok(chain), Ok(authorities)) => (chain, authorities),
         (Err(problem), _) | (_, Err(problem)) => return Some(problem),
     };
-    let verifier = match Trust::new(authorities) {
+    let verifier = match GoCompatibleVerifier::new(authorities) {
         Ok(verifier) => verifier,
         Err(error) => return unknown(format!("{ca_file}: {error}")),
     };
@@ -74,7 +74,7 @@ pub fn has_expired(file: &str, now_seconds: u64) -> bool {
         let chain = read(file).ok()?;
         let own = chain.first()?;
         // The validity period is checked before the issuer, the usage and the name.
-        let verifier = Trust::new(vec![own.clone()]).ok()?;
+        let verifier = GoCompatibleVerifier::new(vec![own.clone()]).ok()?;
         let name = ServerName::try_from("localhost").ok()?;
         let now = UnixTime::since_unix_epoch(Duration::from_secs(now_seconds));
         verifier.verify_server_cert(own, &[], &name, &[], now).err()
@@ -96,10 +96,10 @@ fn read(file: &str) -> Result<Vec<CertificateDer<'static>>, CertificateProblem> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use test_support::pki::{CertificateAuthority, Subject};
+    use test_support::pki::{CertificateAuthority, CertificateSubject};
 
     #[test]
-    fn a_certificate_that_clients_refuse_is_found_before_a_restore() {
+    fn detects_certificates_that_clients_reject() {
         const NOW: u64 = 1_800_000_000;
         let dir = tempfile::TempDir::new().unwrap();
         let write = |name: &str, text: &str| {
@@ -108,19 +108,19 @@ mod tests {
             path.to_str().unwrap().to_string()
         };
         let authority = CertificateAuthority::new();
-        let (cert, key) = authority.issue(Subject {
+        let (cert, key) = authority.issue(CertificateSubject {
             name: "etcd",
             organization: None,
             hosts: &["127.0.0.1", "node1"],
         });
-        let good = OwnCertificate {
+        let good = ServerCertificate {
             file: write("server.crt", &cert),
             ca_file: write("ca.crt", &authority.pem()),
         };
-        assert_eq!(problem_of(&good, "127.0.0.1", NOW), None);
-        assert_eq!(problem_of(&good, "node1", NOW), None);
-        let refused = |certificate: &OwnCertificate, host, now, text: &str| {
-            let found = problem_of(certificate, host, now);
+        assert_eq!(check_certificate(&good, "127.0.0.1", NOW), None);
+        assert_eq!(check_certificate(&good, "node1", NOW), None);
+        let refused = |certificate: &ServerCertificate, host, now, text: &str| {
+            let found = check_certificate(certificate, host, now);
             assert!(
                 matches!(&found, Some(CertificateProblem::Refused(found)) if found.contains(text)),
                 "{text}: {found:?}"
@@ -131,21 +131,21 @@ mod tests {
         refused(&good, "127.0.0.1", 67_200_000_000, "has expired");
         refused(&good, "127.0.0.1", 0, "not yet valid");
         assert!(has_expired(&good.file, 67_200_000_000) && !has_expired(&good.file, NOW));
-        let missing = OwnCertificate {
+        let missing = ServerCertificate {
             file: "/no/such/file".into(),
             ..good.clone()
         };
         refused(&missing, "127.0.0.1", NOW, "/no/such/file");
-        let no_certificate = OwnCertificate {
+        let no_certificate = ServerCertificate {
             file: write("key", &key),
             ..good.clone()
         };
         refused(&no_certificate, "127.0.0.1", NOW, "expected a certificate");
-        let of_another = OwnCertificate {
+        let of_another = ServerCertificate {
             ca_file: write("other.crt", &CertificateAuthority::new().pem()),
             ..good
         };
-        let found = problem_of(&of_another, "127.0.0.1", NOW);
+        let found = check_certificate(&of_another, "127.0.0.1", NOW);
         assert!(
             matches!(found, Some(CertificateProblem::Unknown(_))),
             "{found:?}"

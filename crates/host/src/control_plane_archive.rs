@@ -1,7 +1,7 @@
 //! Writes and reads the archive of a node's manifests, certificates, keys and encryption
 //! configuration. A snapshot alone is not enough to restore a cluster.
 
-use disk::regular_file::{LocalFile, read_small};
+use disk::regular_file::{RegularFile, read_small};
 use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
@@ -15,13 +15,13 @@ use std::path::{Component, Path, PathBuf};
 const MAX_FILE_BYTES: u64 = 8 << 20;
 const MAX_TOTAL_BYTES: u64 = 128 << 20;
 const MAX_ENTRIES: u64 = 100_000;
-const NAMED: usize = 20;
+const MAX_LISTED_FILES: usize = 20;
 /// Skipped directly below an archived directory, because kubeadm keeps copies of etcd's data there.
-const LEFT_OUT: &str = "tmp";
+const EXCLUDED_DIR: &str = "tmp";
 
 /// The result of writing an archive.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Archived {
+pub struct ArchiveSummary {
     /// Number of files, directories and links in the archive.
     pub entries: u64,
     /// Missing files that need no attention, such as a file that was removed in the meantime.
@@ -33,12 +33,14 @@ pub struct Archived {
     bytes: u64,
 }
 
-impl Archived {
+impl ArchiveSummary {
     fn add_missing(&mut self, path: &Path, why: impl std::fmt::Display) {
         self.missing_files += 1;
         match self.missing_files {
-            count if count <= NAMED => self.lacks.push(format!("{}: {why}", path.display())),
-            count if count == NAMED + 1 => self
+            count if count <= MAX_LISTED_FILES => {
+                self.lacks.push(format!("{}: {why}", path.display()))
+            }
+            count if count == MAX_LISTED_FILES + 1 => self
                 .lacks
                 .push("additional missing files are not listed".into()),
             _ => {}
@@ -50,13 +52,13 @@ impl Archived {
 /// symlinks are preserved. Unreadable and oversized files are skipped and reported as missing.
 ///
 /// `go_on` is called before each entry. If it fails, the archive ends there but remains readable.
-pub fn archive(
+pub fn create_archive(
     root: &Path,
     dirs: &[PathBuf],
     out: impl Write,
     go_on: &mut dyn FnMut() -> io::Result<()>,
-) -> io::Result<Archived> {
-    let mut archived = Archived::default();
+) -> io::Result<ArchiveSummary> {
+    let mut archived = ArchiveSummary::default();
     let mut tar = tar::Builder::new(GzEncoder::new(out, Compression::default()));
     tar.mode(tar::HeaderMode::Complete);
     tar.follow_symlinks(false);
@@ -79,7 +81,8 @@ pub fn archive(
             );
             break;
         }
-        let Some(metadata) = noted(&path, std::fs::symlink_metadata(&path), &mut archived) else {
+        let Some(metadata) = ok_or_record(&path, std::fs::symlink_metadata(&path), &mut archived)
+        else {
             continue;
         };
         let name = path.strip_prefix(root).unwrap_or(&path).to_path_buf();
@@ -89,22 +92,22 @@ pub fn archive(
                     .map(|entry| entry.map(|entry| entry.path()))
                     .collect::<io::Result<Vec<_>>>()
             });
-            let Some(mut below) = noted(&path, below, &mut archived) else {
+            let Some(mut below) = ok_or_record(&path, below, &mut archived) else {
                 continue;
             };
             let is_given = dirs.contains(&path);
-            below.retain(|path| !(is_given && path.ends_with(LEFT_OUT)));
+            below.retain(|path| !(is_given && path.ends_with(EXCLUDED_DIR)));
             below.sort_by(|left, right| right.cmp(left));
             waiting.extend(below);
-            let mut header = header_of(&metadata);
+            let mut header = tar_header(&metadata);
             header.set_entry_type(tar::EntryType::Directory);
             header.set_size(0);
             tar.append_data(&mut header, &name, io::empty())?;
         } else if metadata.is_symlink() {
-            let Some(target) = noted(&path, std::fs::read_link(&path), &mut archived) else {
+            let Some(target) = ok_or_record(&path, std::fs::read_link(&path), &mut archived) else {
                 continue;
             };
-            let place = place_of(root, &path, &target);
+            let place = resolve_link_target(root, &path, &target);
             if !dirs.iter().any(|dir| place.starts_with(dir)) {
                 let target = target.display();
                 archived.add_missing(
@@ -112,18 +115,18 @@ pub fn archive(
                     format!("symlink target {target} is not in the archive"),
                 );
             }
-            let mut header = header_of(&metadata);
+            let mut header = tar_header(&metadata);
             header.set_entry_type(tar::EntryType::Symlink);
             header.set_size(0);
             tar.append_link(&mut header, &name, target)?;
         } else if metadata.is_file() {
             let left_bytes = MAX_TOTAL_BYTES.saturating_sub(archived.bytes);
             let content = read_small(&path, MAX_FILE_BYTES.min(left_bytes));
-            let Some(content) = noted(&path, content, &mut archived) else {
+            let Some(content) = ok_or_record(&path, content, &mut archived) else {
                 continue;
             };
             archived.bytes += content.len() as u64;
-            let mut header = header_of(&metadata);
+            let mut header = tar_header(&metadata);
             header.set_size(content.len() as u64);
             tar.append_data(&mut header, &name, content.as_slice())?;
         } else {
@@ -158,7 +161,7 @@ fn select_from_archive(
     is_named: &dyn Fn(&str) -> bool,
     is_wanted: &dyn Fn(&[u8]) -> bool,
 ) -> io::Result<BTreeMap<String, Vec<u8>>> {
-    let file = LocalFile::open(archive).map_err(io::Error::other)?;
+    let file = RegularFile::open(archive).map_err(io::Error::other)?;
     let bytes = io::BufReader::new(file.into_file());
     // Guard against decompression bombs.
     let unpacked = GzDecoder::new(bytes).take(MAX_TOTAL_BYTES + MAX_ENTRIES * 1024);
@@ -178,7 +181,7 @@ fn select_from_archive(
 }
 
 /// Resolves a symlink target lexically. Absolute targets are relative to `root`, as on the node.
-fn place_of(root: &Path, link: &Path, target: &Path) -> PathBuf {
+fn resolve_link_target(root: &Path, link: &Path, target: &Path) -> PathBuf {
     let mut place = match target.strip_prefix("/") {
         Ok(_) => root.to_path_buf(),
         Err(_) => link.parent().unwrap_or(root).to_path_buf(),
@@ -193,7 +196,7 @@ fn place_of(root: &Path, link: &Path, target: &Path) -> PathBuf {
     place
 }
 
-fn header_of(metadata: &Metadata) -> tar::Header {
+fn tar_header(metadata: &Metadata) -> tar::Header {
     let mut header = tar::Header::new_gnu();
     header.set_metadata_in_mode(metadata, tar::HeaderMode::Complete);
     // The tar format has no times before 1970.
@@ -202,18 +205,18 @@ fn header_of(metadata: &Metadata) -> tar::Header {
 }
 
 /// Returns the value, or records in `archived` that the file was removed or is unreadable.
-fn noted<T>(path: &Path, result: io::Result<T>, archived: &mut Archived) -> Option<T> {
+fn ok_or_record<T>(path: &Path, result: io::Result<T>, archived: &mut ArchiveSummary) -> Option<T> {
     match result {
         Ok(value) => Some(value),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             archived.removed_files += 1;
             match archived.removed_files {
-                count if count <= NAMED => archived.warnings.push(format!(
+                count if count <= MAX_LISTED_FILES => archived.warnings.push(format!(
                     "{} was removed while the archive was being written",
                     path.display()
                 )),
                 // A few files may be replaced at any time, but more suggest a removed directory.
-                count if count == NAMED + 1 => {
+                count if count == MAX_LISTED_FILES + 1 => {
                     archived.add_missing(
                         path,
                         "this file and several others were removed while the archive was \
@@ -236,7 +239,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_that_went_away_is_left_out_and_told_and_the_order_is_that_of_the_names() {
+    fn archive_is_sorted_and_reports_removed_files() {
         let dir = tempfile::tempdir().unwrap();
         for name in ["b", "a", "c/e", "c/d"] {
             let path = dir.path().join(name);
@@ -245,7 +248,7 @@ mod tests {
         }
         let names = ["gone", "c", "a", "b"].map(|name| dir.path().join(name));
         let mut bytes = Vec::new();
-        let archived = archive(dir.path(), &names, &mut bytes, &mut || Ok(())).unwrap();
+        let archived = create_archive(dir.path(), &names, &mut bytes, &mut || Ok(())).unwrap();
         assert_eq!(archived.warnings.len(), 1);
         assert!(archived.warnings[0].contains("gone was removed"));
         let mut tar = tar::Archive::new(flate2::read::GzDecoder::new(bytes.as_slice()));
@@ -266,7 +269,7 @@ mod tests {
         assert!(read_archive(&file, &|name| name == "b").is_err());
         assert_eq!(archived.entries, 5);
         let mut again = Vec::new();
-        archive(dir.path(), &names, &mut again, &mut || Ok(())).unwrap();
+        create_archive(dir.path(), &names, &mut again, &mut || Ok(())).unwrap();
         assert_eq!(bytes, again);
     }
 
@@ -279,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_large_or_no_file_costs_nothing_but_itself_and_copies_of_data_are_left_out() {
+    fn skips_oversized_special_and_tmp_files() {
         let dir = tempfile::tempdir().unwrap();
         let config = dir.path().join("kubernetes");
         for name in ["tmp/etcd/db", "pki/ca.key", "pki/tmp/kept", "z.yaml"] {
@@ -299,7 +302,7 @@ mod tests {
         .unwrap();
         let mut bytes = Vec::new();
         let dirs = [config];
-        let archived = archive(dir.path(), &dirs, &mut bytes, &mut || Ok(())).unwrap();
+        let archived = create_archive(dir.path(), &dirs, &mut bytes, &mut || Ok(())).unwrap();
         let files: Vec<_> = names_in(&bytes)
             .into_iter()
             .filter(|name| dir.path().join(name).is_file())
@@ -320,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn an_archive_that_has_no_room_ends_readable_and_says_where() {
+    fn interrupted_archive_stays_readable() {
         let dir = tempfile::tempdir().unwrap();
         for number in 0..9 {
             std::fs::write(dir.path().join(format!("f{number}")), [7; 1000]).unwrap();
@@ -337,7 +340,7 @@ mod tests {
         let mut bytes = Vec::new();
         let dirs = [dir.path().to_path_buf()];
         let archived =
-            archive(dir.path().parent().unwrap(), &dirs, &mut bytes, &mut go_on).unwrap();
+            create_archive(dir.path().parent().unwrap(), &dirs, &mut bytes, &mut go_on).unwrap();
         assert_eq!(names_in(&bytes).len(), 4);
         assert_eq!(archived.lacks.len(), 1);
         assert!(

@@ -1,6 +1,6 @@
 //! Accesses the files of a node whose root directory may be mounted elsewhere.
 
-use disk::regular_file::{read_small, text_of};
+use disk::regular_file::{decode_text, read_small};
 use platform::NodeFiles;
 use rustix::fs::{Mode, OFlags, ResolveFlags};
 use std::io;
@@ -24,7 +24,7 @@ impl HostRoot<'_> {
     /// Maps a host path and resolves its symlinks within the node's root directory. A path that
     /// does not exist is only mapped.
     #[must_use]
-    pub fn target(&self, path: &str) -> PathBuf {
+    pub fn resolve(&self, path: &str) -> PathBuf {
         let plain = self.path(path);
         if self.0 == Path::new("/") {
             return plain;
@@ -43,43 +43,43 @@ impl HostRoot<'_> {
     /// sees the old, unlinked file.
     #[must_use]
     pub fn is_replaced(&self, path: &str) -> bool {
-        std::fs::metadata(self.target(path)).is_ok_and(|file| file.nlink() == 0)
+        std::fs::metadata(self.resolve(path)).is_ok_and(|file| file.nlink() == 0)
     }
 
     /// Resolves symbolic links in a path that is already below the root directory.
     #[must_use]
-    pub fn followed(&self, path: &Path) -> PathBuf {
+    pub fn resolve_mapped(&self, path: &Path) -> PathBuf {
         if self.0 == Path::new("/") {
             return std::fs::canonicalize(path).unwrap_or_else(|_| path.into());
         }
         let own = path.strip_prefix(self.0).unwrap_or(path);
-        self.target(&own.to_string_lossy())
+        self.resolve(&own.to_string_lossy())
     }
 }
 
 impl NodeFiles for HostRoot<'_> {
     fn read(&self, path: &str) -> io::Result<Option<String>> {
-        match read_small(&self.target(path), MAX_FILE_BYTES) {
+        match read_small(&self.resolve(path), MAX_FILE_BYTES) {
             // Tolerate invalid UTF-8, such as a Latin-1 comment, as systemd does.
-            Ok(bytes) => Ok(Some(text_of(bytes))),
+            Ok(bytes) => Ok(Some(decode_text(bytes))),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),
         }
     }
 
     fn exists(&self, path: &str) -> bool {
-        self.target(path).exists()
+        self.resolve(path).exists()
     }
 
-    fn real_file(&self, path: &str) -> Option<String> {
-        let target = self.target(path).canonicalize().ok()?;
+    fn resolve_file(&self, path: &str) -> Option<String> {
+        let target = self.resolve(path).canonicalize().ok()?;
         let root = self.0.canonicalize().ok()?;
         let below = target.strip_prefix(&root).ok()?.to_str()?;
         target.is_file().then(|| format!("/{below}"))
     }
 
-    fn names(&self, path: &str) -> Vec<String> {
-        let entries = std::fs::read_dir(self.target(path)).into_iter().flatten();
+    fn list_dir(&self, path: &str) -> Vec<String> {
+        let entries = std::fs::read_dir(self.resolve(path)).into_iter().flatten();
         let mut names: Vec<_> = entries
             .flatten()
             .filter_map(|entry| entry.file_name().into_string().ok())

@@ -18,7 +18,7 @@ use seccompiler::{BpfProgram, SeccompAction, SeccompFilter, TargetArch};
 use std::collections::BTreeMap;
 use std::path::Path;
 
-const REFUSED: &[c_long] = &[
+const DENIED_SYSCALLS: &[c_long] = &[
     libc::SYS_open_by_handle_at,
     libc::SYS_name_to_handle_at,
     libc::SYS_execve,
@@ -57,7 +57,7 @@ const REFUSED: &[c_long] = &[
 ];
 /// On x86-64, each system call has a second number for the x32 ABI.
 #[cfg(target_arch = "x86_64")]
-const X32: c_long = 0x4000_0000;
+const X32_SYSCALL_BIT: c_long = 0x4000_0000;
 
 #[derive(Debug, thiserror::Error)]
 pub enum SandboxError {
@@ -72,17 +72,17 @@ pub enum SandboxError {
 }
 
 /// Installs the seccomp filter for this thread and all threads that it spawns.
-pub fn enter() -> Result<(), SandboxError> {
-    let program = program()?;
+pub fn install_seccomp_filter() -> Result<(), SandboxError> {
+    let program = build_filter()?;
     Ok(seccompiler::apply_filter(&program)?)
 }
 
-fn program() -> Result<BpfProgram, seccompiler::BackendError> {
+fn build_filter() -> Result<BpfProgram, seccompiler::BackendError> {
     let mut rules: BTreeMap<i64, _> = BTreeMap::new();
-    for call in REFUSED {
+    for call in DENIED_SYSCALLS {
         rules.insert(*call, Vec::new());
         #[cfg(target_arch = "x86_64")]
-        rules.insert(*call | X32, Vec::new());
+        rules.insert(*call | X32_SYSCALL_BIT, Vec::new());
     }
     let refuse = SeccompAction::Errno(libc::EPERM.unsigned_abs());
     let arch = TargetArch::try_from(std::env::consts::ARCH)?;
@@ -91,7 +91,7 @@ fn program() -> Result<BpfProgram, seccompiler::BackendError> {
 
 /// Denies writes outside `dir`, including to mounted host directories. Does nothing outside a pod
 /// or if the kernel lacks Landlock.
-pub fn write_only_below(dir: &Path) -> Result<(), SandboxError> {
+pub fn restrict_writes_to(dir: &Path) -> Result<(), SandboxError> {
     if std::env::var_os("KUBERNETES_SERVICE_HOST").is_none() {
         return Ok(());
     }

@@ -1,10 +1,10 @@
 //! Builds Kubernetes clients from the settings.
 
-use crate::credentials::{Credential, Credentials};
+use crate::credentials::{Credential, CredentialCache};
 use crate::error::Error;
-use crate::settings::Settings;
+use crate::settings::ConnectionSettings;
 use crate::tls::{Verifier, client_config};
-use crate::transport::{Transport, transport};
+use crate::transport::{Transport, build_transport};
 use http::header::AUTHORIZATION;
 use http::{Request, Response, StatusCode, Uri};
 use hyper::body::Incoming;
@@ -18,10 +18,10 @@ use tower::{BoxError, ServiceBuilder};
 
 /// Creates clients for one API server. They share credentials, so a credential plugin runs once.
 #[derive(Clone)]
-pub struct Connection {
-    settings: Arc<Settings>,
+pub struct ApiServerConnection {
+    settings: Arc<ConnectionSettings>,
     verifier: Arc<Verifier>,
-    credentials: Arc<Credentials>,
+    credentials: Arc<CredentialCache>,
 }
 
 /// A client's open connections, and the client certificate that they use.
@@ -30,9 +30,9 @@ struct Pool {
     transport: Transport,
 }
 
-impl Connection {
+impl ApiServerConnection {
     /// Loads the certificates without contacting the server.
-    pub fn new(settings: Settings) -> Result<Self, Error> {
+    pub fn new(settings: ConnectionSettings) -> Result<Self, Error> {
         let config = &settings.config;
         let verifier = if config.accept_invalid_certs {
             Verifier::insecure()
@@ -40,8 +40,8 @@ impl Connection {
             let roots = config.root_cert.clone();
             Verifier::new(roots.map(|roots| roots.into_iter().map(Into::into).collect()))
         };
-        let credentials = Credentials::new(settings.user.clone(), settings.cluster.clone())?;
-        Ok(Connection {
+        let credentials = CredentialCache::new(settings.user.clone(), settings.cluster.clone())?;
+        Ok(ApiServerConnection {
             settings: Arc::new(settings),
             verifier,
             credentials: Arc::new(credentials),
@@ -49,7 +49,7 @@ impl Connection {
     }
 
     #[must_use]
-    pub fn settings(&self) -> &Settings {
+    pub fn settings(&self) -> &ConnectionSettings {
         &self.settings
     }
 
@@ -57,7 +57,7 @@ impl Connection {
     /// proxy.
     #[must_use]
     pub fn direct_to(&self, url: Uri) -> Self {
-        let mut settings = Settings::clone(&self.settings);
+        let mut settings = ConnectionSettings::clone(&self.settings);
         let config = &mut settings.config;
         // The certificate is only known to be valid for the configured address.
         if config.tls_server_name.is_none() {
@@ -66,7 +66,7 @@ impl Connection {
         }
         config.cluster_url = url;
         settings.proxy = None;
-        Connection {
+        ApiServerConnection {
             settings: Arc::new(settings),
             ..self.clone()
         }
@@ -96,7 +96,7 @@ impl Connection {
         let certificate = credential.certificate.clone();
         let tls = client_config(self.verifier.clone(), certificate.clone())?;
         let server_name = self.settings.config.tls_server_name.as_deref();
-        let transport = transport(&tls, server_name, self.settings.proxy.clone())?;
+        let transport = build_transport(&tls, server_name, self.settings.proxy.clone())?;
         Ok(Pool {
             certificate,
             transport,

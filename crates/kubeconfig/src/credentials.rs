@@ -20,7 +20,7 @@ pub(crate) struct Credential {
     expiry: Option<Timestamp>,
 }
 
-pub(crate) struct Credentials {
+pub(crate) struct CredentialCache {
     user: User,
     cluster: Cluster,
     /// The client certificate in the kubeconfig, if there is one.
@@ -28,9 +28,9 @@ pub(crate) struct Credentials {
     current: Mutex<Option<Credential>>,
 }
 
-impl Credentials {
+impl CredentialCache {
     pub(crate) fn new(user: User, cluster: Cluster) -> Result<Self, Error> {
-        Ok(Credentials {
+        Ok(CredentialCache {
             certificate: client_certificate(&user)?,
             user,
             cluster,
@@ -103,7 +103,10 @@ impl Credentials {
             })??;
             new.expiry = status.expiration_timestamp;
             if let Some((chain, key)) = status.client_certificate_data.zip(status.client_key_data) {
-                new.certificate = Some(tls::identity(chain.as_bytes(), key.as_bytes())?);
+                new.certificate = Some(tls::parse_client_identity(
+                    chain.as_bytes(),
+                    key.as_bytes(),
+                )?);
             }
             status.token.as_deref().map(bearer).transpose()?
         } else {
@@ -125,5 +128,5 @@ fn client_certificate(user: &User) -> Result<Option<Arc<CertifiedKey>>, Error> {
         "client-certificate",
         "client-key is not set",
     ))?;
-    tls::identity(&chain, &key).map(Some)
+    tls::parse_client_identity(&chain, &key).map(Some)
 }

@@ -17,12 +17,12 @@ const MAX_OUTPUT_BYTES: u64 = 1 << 20;
 
 #[derive(Deserialize)]
 struct ExecCredential {
-    status: Status,
+    status: ExecCredentialStatus,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(crate) struct Status {
+pub(crate) struct ExecCredentialStatus {
     #[serde(deserialize_with = "non_empty")]
     pub(crate) token: Option<String>,
     #[serde(deserialize_with = "non_empty")]
@@ -33,7 +33,7 @@ pub(crate) struct Status {
 }
 
 /// Blocks until the plugin exits. There is no timeout, because it may wait for a login.
-pub(crate) fn run(exec: &Exec, cluster: &Cluster) -> Result<Status, Error> {
+pub(crate) fn run(exec: &Exec, cluster: &Cluster) -> Result<ExecCredentialStatus, Error> {
     let failed = |problem: String| Error::Plugin {
         command: exec.command.display().to_string(),
         problem,

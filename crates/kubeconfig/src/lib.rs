@@ -21,6 +21,6 @@ mod settings;
 mod tls;
 mod transport;
 
-pub use client::Connection;
+pub use client::ApiServerConnection;
 pub use error::Error;
-pub use settings::{Overrides, Settings};
+pub use settings::{ConnectionSettings, KubeconfigOverrides};

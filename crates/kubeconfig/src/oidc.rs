@@ -6,8 +6,8 @@
 use crate::error::Error;
 use crate::file::{AuthProvider, Kubeconfig, data_or_file, non_empty, read};
 use crate::proxy::Proxy;
-use crate::tls::{Verifier, certificates, client_config};
-use crate::transport::{basic_auth, transport, with_causes};
+use crate::tls::{Verifier, client_config, parse_certificates};
+use crate::transport::{basic_auth, build_transport, with_causes};
 use base64::Engine;
 use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE};
 use http::{Request, StatusCode};
@@ -71,10 +71,10 @@ pub(crate) async fn id_token(
         .write(true)
         .open(path)
         .map_err(cannot_save)?;
-    drop(Lock::acquire(path).await.map_err(cannot_save)?);
+    drop(KubeconfigLock::acquire(path).await.map_err(cannot_save)?);
 
     let (id_token, refresh_token) = refresh(provider).await?;
-    let _lock = Lock::acquire(path).await.map_err(cannot_save)?;
+    let _lock = KubeconfigLock::acquire(path).await.map_err(cannot_save)?;
     let tokens = [
         (ID_TOKEN, Some(&id_token)),
         (REFRESH_TOKEN, refresh_token.as_ref()),
@@ -92,7 +92,7 @@ pub(crate) async fn id_token(
         }
     }
     overwrite(path, &text).map_err(cannot_save)?;
-    let expiry = expiry_of(&id_token);
+    let expiry = token_expiry(&id_token);
     Ok((id_token, expiry))
 }
 
@@ -102,11 +102,11 @@ fn stored_provider(kubeconfig: &Kubeconfig, user: &str) -> Option<AuthProvider> 
 
 fn valid_token(provider: &AuthProvider) -> Option<(String, Option<Timestamp>)> {
     let token = provider.get(ID_TOKEN)?;
-    let expiry = expiry_of(token).filter(|expiry| Timestamp::now() < *expiry)?;
+    let expiry = token_expiry(token).filter(|expiry| Timestamp::now() < *expiry)?;
     Some((token.into(), Some(expiry)))
 }
 
-fn expiry_of(token: &str) -> Option<Timestamp> {
+fn token_expiry(token: &str) -> Option<Timestamp> {
     let claims = token.split('.').nth(1)?;
     let claims = base64::engine::general_purpose::URL_SAFE_NO_PAD
         .decode(claims)
@@ -176,9 +176,9 @@ async fn send(
     let request = request.map_err(|_| Error::Oidc("invalid identity provider URL".into()))?;
     let data = provider.get("idp-certificate-authority-data");
     let pem = data_or_file(FIELD, data, provider.get(FIELD).map(Path::new))?;
-    let roots = pem.map(|pem| certificates(FIELD, &pem)).transpose()?;
+    let roots = pem.map(|pem| parse_certificates(FIELD, &pem)).transpose()?;
     let tls = client_config(Verifier::new(roots), None)?;
-    let client = transport(&tls, None, Proxy::from_environment(request.uri())?)?;
+    let client = build_transport(&tls, None, Proxy::from_environment(request.uri())?)?;
     let host = request.uri().host().unwrap_or_default().to_string();
     let exchange = async {
         let (head, body) = client.request(request).await?.into_parts();
@@ -219,16 +219,16 @@ fn overwrite(path: &Path, text: &str) -> io::Result<()> {
 }
 
 /// The lock file that kubectl creates while it changes a kubeconfig (`tools/clientcmd/config.go`).
-struct Lock(PathBuf);
+struct KubeconfigLock(PathBuf);
 
-impl Lock {
+impl KubeconfigLock {
     async fn acquire(kubeconfig: &Path) -> io::Result<Self> {
         let mut path = kubeconfig.as_os_str().to_owned();
         path.push(".lock");
         let start = Instant::now();
         loop {
             match File::create_new(&path) {
-                Ok(_) => return Ok(Lock(path.into())),
+                Ok(_) => return Ok(KubeconfigLock(path.into())),
                 Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
                 Err(_) if start.elapsed() > LOCK_TIMEOUT => {
                     let path = path.display();
@@ -242,7 +242,7 @@ impl Lock {
     }
 }
 
-impl Drop for Lock {
+impl Drop for KubeconfigLock {
     fn drop(&mut self) {
         let _ = std::fs::remove_file(&self.0);
     }

@@ -84,7 +84,7 @@ impl Proxy {
 }
 
 /// Returns the port of a URL, or the default for its scheme.
-pub(crate) fn port_of(url: &Uri) -> u16 {
+pub(crate) fn port_or_default(url: &Uri) -> u16 {
     let is_https = url.scheme_str() == Some("https");
     url.port_u16().unwrap_or(if is_https { 443 } else { 80 })
 }
@@ -95,7 +95,7 @@ fn is_direct(server: &Uri, no_proxy: &str) -> bool {
     if host == "localhost" || ip.is_some_and(|ip| ip.is_loopback()) {
         return true;
     }
-    let (host, port) = (host.to_lowercase(), port_of(server).to_string());
+    let (host, port) = (host.to_lowercase(), port_or_default(server).to_string());
     no_proxy
         .to_lowercase()
         .split(',')

@@ -4,7 +4,7 @@
 use crate::error::Error;
 use crate::file::{Cluster, Kubeconfig, User, data_or_file};
 use crate::proxy::Proxy;
-use crate::tls::certificates;
+use crate::tls::parse_certificates;
 use http::Uri;
 use kube::Config;
 use std::collections::HashMap;
@@ -12,7 +12,7 @@ use std::path::PathBuf;
 
 /// The values of kubectl's connection flags, by the same names.
 #[derive(Default)]
-pub struct Overrides {
+pub struct KubeconfigOverrides {
     pub kubeconfig: Option<PathBuf>,
     pub context: Option<String>,
     pub cluster: Option<String>,
@@ -35,7 +35,7 @@ pub struct Overrides {
 
 /// The resolved cluster, user and proxy.
 #[derive(Clone)]
-pub struct Settings {
+pub struct ConnectionSettings {
     /// The server, its CA certificates, the default namespace and the user to impersonate. It
     /// contains no credentials.
     pub config: Config,
@@ -48,9 +48,9 @@ pub struct Settings {
     pub(crate) proxy: Option<Proxy>,
 }
 
-impl Settings {
+impl ConnectionSettings {
     /// Reads the kubeconfig. If it selects no cluster, a pod uses its service account.
-    pub fn load(flags: &Overrides) -> Result<Self, Error> {
+    pub fn load(flags: &KubeconfigOverrides) -> Result<Self, Error> {
         let paths = default_paths();
         let found = match &flags.kubeconfig {
             Some(path) => Some(Kubeconfig::from_file(path)?),
@@ -110,7 +110,7 @@ impl Settings {
         set_impersonation(&mut config, &user)?;
         if config.cluster_url.scheme_str() == Some("https") {
             let authority = cluster.certificate_authority_pem()?;
-            let roots = authority.map(|pem| certificates("certificate-authority", &pem));
+            let roots = authority.map(|pem| parse_certificates("certificate-authority", &pem));
             let roots = roots.transpose()?;
             config.root_cert = roots.map(|all| all.iter().map(|der| der.to_vec()).collect());
             config.accept_invalid_certs = cluster.insecure_skip_tls_verify;
@@ -125,7 +125,7 @@ impl Settings {
             None if is_in_cluster => None,
             None => Proxy::from_environment(&config.cluster_url)?,
         };
-        Ok(Settings {
+        Ok(ConnectionSettings {
             config,
             context: context_name.cloned(),
             is_in_cluster,
@@ -146,7 +146,7 @@ impl Cluster {
     }
 }
 
-impl Overrides {
+impl KubeconfigOverrides {
     fn apply_to_cluster(&self, cluster: &mut Cluster) {
         replace(&mut cluster.server, &self.server);
         replace(&mut cluster.proxy_url, &self.proxy_url);

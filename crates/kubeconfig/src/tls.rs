@@ -15,7 +15,7 @@ use rustls::{
 use std::sync::Arc;
 
 /// Parses PEM certificates. Fails if there are none.
-pub(crate) fn certificates(
+pub(crate) fn parse_certificates(
     field: &'static str,
     pem: &[u8],
 ) -> Result<Vec<CertificateDer<'static>>, Error> {
@@ -29,9 +29,12 @@ pub(crate) fn certificates(
 }
 
 /// Parses a client certificate and its key from PEM.
-pub(crate) fn identity(certificate: &[u8], key: &[u8]) -> Result<Arc<CertifiedKey>, Error> {
+pub(crate) fn parse_client_identity(
+    certificate: &[u8],
+    key: &[u8],
+) -> Result<Arc<CertifiedKey>, Error> {
     let invalid = |problem| Error::invalid("client-key", problem);
-    let chain = certificates("client-certificate", certificate)?;
+    let chain = parse_certificates("client-certificate", certificate)?;
     let key = PrivateKeyDer::from_pem_slice(key)
         .map_err(|_| invalid("no unencrypted PEM private key found"))?;
     let key = ring::sign::any_supported_type(&key).map_err(|_| {

@@ -1,7 +1,7 @@
 //! Builds an HTTP client that connects directly or through a proxy.
 
 use crate::error::Error;
-use crate::proxy::{Protocol, Proxy, port_of};
+use crate::proxy::{Protocol, Proxy, port_or_default};
 use base64::Engine;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -27,7 +27,7 @@ const TCP_KEEPALIVE: Duration = Duration::from_secs(30);
 pub(crate) type Transport = Client<HttpsConnector<Dialer>, Body>;
 
 /// As in Go, an `https://` proxy is verified with the TLS settings of the server.
-pub(crate) fn transport(
+pub(crate) fn build_transport(
     tls: &ClientConfig,
     server_name: Option<&str>,
     proxy: Option<Proxy>,
@@ -111,7 +111,7 @@ impl Dialer {
     async fn connect_through(self, proxy: Proxy, server: &Uri) -> Result<Stream, BoxError> {
         // hyper-util assumes port 443 for every scheme.
         let host = server.host().unwrap_or_default();
-        let server: Uri = format!("{host}:{}", port_of(server)).parse()?;
+        let server: Uri = format!("{host}:{}", port_or_default(server)).parse()?;
         if proxy.protocol == Protocol::Socks5 {
             let mut socks = SocksV5::new(proxy.address, self.tcp);
             if let Some((user, password)) = proxy.credentials {

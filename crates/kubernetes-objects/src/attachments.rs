@@ -1,8 +1,8 @@
 //! Finds out which volumes are attached to which nodes.
 
-use crate::values::attached;
+use crate::values::attachment_target;
 use etcd_file::ReadAt;
-use etcd_file::keyspace::{KeyspaceError, Wanted, newest};
+use etcd_file::keyspace::{KeyFilter, KeyspaceError, map_newest_values};
 use std::collections::BTreeSet;
 
 /// Returns the `VolumeAttachment`s in a database. Reads at most 100,000 objects.
@@ -11,12 +11,12 @@ pub fn volume_attachments(database: &dyn ReadAt) -> Result<Vec<VolumeAttachment>
         let resource = resource_and_name(key).map(|(resource, _)| resource);
         matches!(resource, Some("volumeattachments" | "minions"))
     };
-    let wanted = Wanted {
+    let wanted = KeyFilter {
         is_wanted: &is_wanted,
         max_key_bytes: 600,
         max_value_bytes: 1 << 20,
     };
-    let found = newest(database, &wanted, attached)?;
+    let found = map_newest_values(database, &wanted, attachment_target)?;
     let nodes: BTreeSet<&str> = found
         .keys()
         .filter_map(|key| resource_and_name(key))

@@ -2,8 +2,8 @@
 //! `pkg/storage/value/encrypt`). KMS providers are not supported.
 
 use crate::kind::PROTOBUF;
-use crate::or_default;
-use crate::stored::encryption_of;
+use crate::null_as_default;
+use crate::stored::parse_encryption_prefix;
 use aes::cipher::block_padding::Pkcs7;
 use aes::cipher::{BlockModeDecrypt, KeyIvInit, StreamCipher};
 use base64::Engine;
@@ -17,14 +17,14 @@ use serde::de::IgnoredAny;
 use std::collections::BTreeMap;
 
 /// A string that every `EncryptionConfiguration` file contains.
-pub const MARKER: &str = "EncryptionConfiguration";
+pub const CONFIGURATION_MARKER: &str = "EncryptionConfiguration";
 
 /// Far more keys than all of a cluster's configurations have.
 const MAX_KEYS: usize = 1000;
 
 /// The keys from one or more `EncryptionConfiguration`s.
 #[derive(Default)]
-pub struct Keys(Vec<Key>);
+pub struct DecryptionKeys(Vec<Key>);
 
 #[derive(PartialEq, Eq)]
 struct Key {
@@ -35,19 +35,19 @@ struct Key {
 
 #[derive(Deserialize)]
 struct Configuration {
-    #[serde(default, deserialize_with = "or_default")]
+    #[serde(default, deserialize_with = "null_as_default")]
     resources: Vec<Resources>,
 }
 
 #[derive(Deserialize)]
 struct Resources {
-    #[serde(default, deserialize_with = "or_default")]
+    #[serde(default, deserialize_with = "null_as_default")]
     providers: Vec<BTreeMap<String, Option<Provider>>>,
 }
 
 #[derive(Deserialize)]
 struct Provider {
-    #[serde(default, deserialize_with = "or_default")]
+    #[serde(default, deserialize_with = "null_as_default")]
     keys: Vec<NamedKey>,
 }
 
@@ -57,7 +57,7 @@ struct NamedKey {
     secret: String,
 }
 
-impl Keys {
+impl DecryptionKeys {
     /// Adds the keys from a configuration. Returns false if `text` cannot be parsed as one.
     pub fn add(&mut self, text: &str) -> bool {
         let Ok(configuration) = serde_saphyr::from_str::<Configuration>(text) else {
@@ -87,7 +87,7 @@ impl Keys {
     /// Decrypts the value of an etcd key. Returns `None` if it is not encrypted or no key matches.
     #[must_use]
     pub fn decrypt(&self, key: &[u8], value: &[u8]) -> Option<Vec<u8>> {
-        let encryption = encryption_of(value)?;
+        let encryption = parse_encryption_prefix(value)?;
         let content = value.get(encryption.start..)?;
         let fitting = self
             .0
@@ -101,13 +101,13 @@ impl Keys {
                 "secretbox" => secret_box(&known.secret, content),
                 _ => None,
             })
-            .find(|plain| is_stored(plain))
+            .find(|plain| is_stored_object(plain))
     }
 }
 
 /// Returns whether `plain` looks like a stored object. `aescbc` is unauthenticated, so a wrong key
 /// can appear to succeed.
-fn is_stored(plain: &[u8]) -> bool {
+fn is_stored_object(plain: &[u8]) -> bool {
     let is_json = || serde_json::from_slice::<IgnoredAny>(plain).is_ok();
     plain.starts_with(PROTOBUF) || (plain.starts_with(b"{") && is_json())
 }
@@ -170,8 +170,8 @@ mod tests {
 
     /// The test vectors were generated with the Python packages `cryptography` and `pynacl`.
     #[test]
-    fn values_are_decrypted_with_the_keys_of_the_configuration() {
-        let mut keys = Keys::default();
+    fn decrypts_with_configured_keys() {
+        let mut keys = DecryptionKeys::default();
         let key = "keys: [{name: old, secret: b2xk}, {name: key1, secret: AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=}]";
         let configuration = format!(
             "kind: EncryptionConfiguration\nresources:\n- resources: [secrets]\n  providers:\n  - aescbc: {{{key}}}\n  - aesgcm: {{{key}}}\n  - secretbox: {{{key}}}\n  - identity: {{}}\n"
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn another_key_of_the_same_name_gives_no_wrong_object() {
+    fn wrong_key_with_same_name_is_rejected() {
         let content = bytes(
             "000102030405060708090a0b0c0d0e0fd378cd628016c7d491a13fe004133eaa12d16695bf4a7ef34dd3d5688234cbaa",
         );
@@ -229,7 +229,7 @@ mod tests {
             .collect();
         assert_eq!(wrong.len(), 3);
         let right = (0..32).collect();
-        let mut keys = Keys::default();
+        let mut keys = DecryptionKeys::default();
         for secret in wrong.into_iter().chain([right]) {
             assert_eq!(keys.decrypt(b"", &value), None);
             keys.0.push(Key {

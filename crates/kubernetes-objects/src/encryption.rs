@@ -4,7 +4,7 @@
 //! See `staging/src/k8s.io/apiserver/pkg/apis/apiserver/v1/types_encryption.go` in
 //! kubernetes/kubernetes.
 
-use crate::or_default;
+use crate::null_as_default;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -39,16 +39,16 @@ struct Configuration {
 
 #[derive(Deserialize)]
 struct Group {
-    #[serde(default, deserialize_with = "or_default")]
+    #[serde(default, deserialize_with = "null_as_default")]
     resources: Vec<String>,
-    #[serde(default, deserialize_with = "or_default")]
+    #[serde(default, deserialize_with = "null_as_default")]
     providers: Vec<BTreeMap<String, Option<Provider>>>,
 }
 
 #[derive(Deserialize)]
 struct Provider {
     name: Option<String>,
-    #[serde(default, deserialize_with = "or_default")]
+    #[serde(default, deserialize_with = "null_as_default")]
     keys: Vec<Key>,
 }
 
@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_of_providers_and_keys_are_read_and_no_key() {
+    fn reads_names_but_not_secrets() {
         let text = "
 apiVersion: apiserver.config.k8s.io/v1
 kind: EncryptionConfiguration
@@ -171,7 +171,7 @@ resources:
     }
 
     #[test]
-    fn what_is_not_such_a_file_is_refused_without_its_content() {
+    fn errors_do_not_leak_content() {
         for text in [
             "resources: secret-value",
             "\t",

@@ -5,14 +5,14 @@ use serde_json::{Map, Value};
 use std::collections::BTreeSet;
 
 /// Fields that change with every write and mean nothing to users.
-const BOOKKEEPING: [&str; 4] = [
+const BOOKKEEPING_FIELDS: [&str; 4] = [
     "metadata.managedFields",
     "metadata.resourceVersion",
     "metadata.generation",
     "status.observedGeneration",
 ];
 /// Fields that can identify the entries of a list.
-const NAMES: [&str; 4] = ["name", "type", "ip", "uid"];
+const LIST_KEY_FIELDS: [&str; 4] = ["name", "type", "ip", "uid"];
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct FieldChange {
@@ -28,26 +28,31 @@ pub struct FieldChange {
 
 /// Returns the fields that differ between two versions of an object, ignoring bookkeeping fields.
 #[must_use]
-pub fn difference(from: &Value, to: &Value) -> Vec<FieldChange> {
+pub fn diff_fields(from: &Value, to: &Value) -> Vec<FieldChange> {
     let mut all = Vec::new();
     compare("", Some(from), Some(to), &mut all);
     all
 }
 
 fn compare(path: &str, from: Option<&Value>, to: Option<&Value>, all: &mut Vec<FieldChange>) {
-    if from == to || BOOKKEEPING.contains(&path) {
+    if from == to || BOOKKEEPING_FIELDS.contains(&path) {
         return;
     }
     match (from, to) {
         (Some(Value::Object(from)), Some(Value::Object(to))) => {
-            for name in names_of(from, to) {
-                compare(&below(path, name), from.get(name), to.get(name), all);
+            for name in union_of_keys(from, to) {
+                compare(
+                    &join_field_path(path, name),
+                    from.get(name),
+                    to.get(name),
+                    all,
+                );
             }
         }
         (Some(Value::Array(from)), Some(Value::Array(to))) => {
             let before = all.len();
-            if let Some((from, to)) = named(from).zip(named(to)) {
-                for name in names_of(&from, &to) {
+            if let Some((from, to)) = index_by_name(from).zip(index_by_name(to)) {
+                for name in union_of_keys(&from, &to) {
                     compare(
                         &format!("{path}[{name}]"),
                         from.get(name),
@@ -73,11 +78,14 @@ fn compare(path: &str, from: Option<&Value>, to: Option<&Value>, all: &mut Vec<F
     }
 }
 
-fn names_of<'o>(from: &'o Map<String, Value>, to: &'o Map<String, Value>) -> BTreeSet<&'o String> {
+fn union_of_keys<'o>(
+    from: &'o Map<String, Value>,
+    to: &'o Map<String, Value>,
+) -> BTreeSet<&'o String> {
     from.keys().chain(to.keys()).collect()
 }
 
-pub fn below(path: &str, name: &str) -> String {
+pub fn join_field_path(path: &str, name: &str) -> String {
     // Label keys and file names can contain dots.
     let name = match name.contains(['.', '/', '[', ' ']) {
         true => format!("[{name}]"),
@@ -88,8 +96,8 @@ pub fn below(path: &str, name: &str) -> String {
 }
 
 /// Indexes a list's entries by name. Returns `None` if names are missing or not unique.
-fn named(list: &[Value]) -> Option<Map<String, Value>> {
-    let field = NAMES.iter().find(|field| {
+fn index_by_name(list: &[Value]) -> Option<Map<String, Value>> {
+    let field = LIST_KEY_FIELDS.iter().find(|field| {
         let has_name = |entry: &Value| entry.get(**field).is_some_and(Value::is_string);
         !list.is_empty() && list.iter().all(has_name)
     });
@@ -109,7 +117,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_change_names_the_field_as_people_read_it() {
+    fn changes_have_readable_field_paths() {
         let from = json!({
             "metadata": {"resourceVersion": "1", "labels": {"app": "web", "example.com/a": "1"}},
             "spec": {"replicas": 1, "containers": [{"name": "web", "image": "a:1"}, {"name": "log"}], "args": ["a"]},
@@ -118,7 +126,7 @@ mod tests {
             "metadata": {"resourceVersion": "2", "labels": {"app": "web", "example.com/a": "2"}},
             "spec": {"containers": [{"name": "web", "image": "a:2"}, {"name": "new"}], "args": ["a", "b"]},
         });
-        let found = difference(&from, &to);
+        let found = diff_fields(&from, &to);
         let fields: Vec<_> = found.iter().map(|change| change.field.as_str()).collect();
         let expected = [
             "metadata.labels[example.com/a]",
@@ -131,10 +139,10 @@ mod tests {
         assert_eq!(fields, expected);
         assert_eq!(found[4].from, Some(json!("a:1")));
         assert_eq!(found[5].to, None);
-        assert_eq!(difference(&from, &from), []);
+        assert_eq!(diff_fields(&from, &from), []);
         let reordered = json!([{"name": "b"}, {"name": "a"}]);
         assert_eq!(
-            difference(&json!([{"name": "a"}, {"name": "b"}]), &reordered).len(),
+            diff_fields(&json!([{"name": "a"}, {"name": "b"}]), &reordered).len(),
             1
         );
     }

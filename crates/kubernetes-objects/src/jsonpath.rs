@@ -32,18 +32,18 @@ pub enum TemplateError {
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub struct Template(Vec<Part>);
+pub struct JsonPathTemplate(Vec<TemplatePart>);
 
 #[derive(Debug, Clone, PartialEq)]
-enum Part {
+enum TemplatePart {
     Text(String),
     /// An RFC 9535 query.
     Path(String),
     /// A query, and the body to render for each match.
-    Range(String, Vec<Part>),
+    Range(String, Vec<TemplatePart>),
 }
 
-impl Template {
+impl JsonPathTemplate {
     pub fn parse(text: &str) -> Result<Self, TemplateError> {
         // Treat input without braces as a single path.
         let path = match text.contains('{') {
@@ -51,27 +51,28 @@ impl Template {
             false => format!("{{{text}}}"),
         };
         let mut rest = path.as_str();
-        parts(&mut rest, 0).map(Template)
+        parse_parts(&mut rest, 0).map(JsonPathTemplate)
     }
 
     /// Renders the template. As in kubectl, a missing field renders as empty.
     pub fn render(&self, value: &Value) -> String {
         let mut text = String::new();
-        fill(&self.0, value, &mut text);
+        render_parts(&self.0, value, &mut text);
         text
     }
 }
 
-fn parts(rest: &mut &str, depth: usize) -> Result<Vec<Part>, TemplateError> {
+fn parse_parts(rest: &mut &str, depth: usize) -> Result<Vec<TemplatePart>, TemplateError> {
     if depth > MAX_DEPTH {
         return Err(TemplateError::TooDeep);
     }
     let mut parts = Vec::new();
     while let Some((text, after)) = rest.split_once('{') {
         if !text.is_empty() {
-            parts.push(Part::Text(text.into()));
+            parts.push(TemplatePart::Text(text.into()));
         }
-        let end = end_of(after, '}').ok_or_else(|| TemplateError::MissingBrace(after.into()))?;
+        let end =
+            find_unquoted(after, '}').ok_or_else(|| TemplateError::MissingBrace(after.into()))?;
         let (inside, after) = after.split_at(end);
         *rest = after.strip_prefix('}').unwrap_or_default();
         let inside = inside.trim();
@@ -82,22 +83,25 @@ fn parts(rest: &mut &str, depth: usize) -> Result<Vec<Part>, TemplateError> {
             };
         }
         parts.push(match inside.strip_prefix("range ") {
-            Some(path) => Part::Range(path_of(path.trim())?, self::parts(rest, depth + 1)?),
-            None if inside.starts_with(['"', '\'']) => Part::Text(unquoted(inside)?),
-            None => Part::Path(path_of(inside)?),
+            Some(path) => TemplatePart::Range(
+                translate_path(path.trim())?,
+                self::parse_parts(rest, depth + 1)?,
+            ),
+            None if inside.starts_with(['"', '\'']) => TemplatePart::Text(unquote(inside)?),
+            None => TemplatePart::Path(translate_path(inside)?),
         });
     }
     if depth > 0 {
         return Err(TemplateError::UnmatchedRange);
     }
     if !rest.is_empty() {
-        parts.push(Part::Text(std::mem::take(rest).into()));
+        parts.push(TemplatePart::Text(std::mem::take(rest).into()));
     }
     Ok(parts)
 }
 
 /// Returns the offset of the first unquoted, unescaped `wanted`.
-fn end_of(text: &str, wanted: char) -> Option<usize> {
+fn find_unquoted(text: &str, wanted: char) -> Option<usize> {
     let mut quote = None;
     let mut is_escaped = false;
     for (place, character) in text.char_indices() {
@@ -115,7 +119,7 @@ fn end_of(text: &str, wanted: char) -> Option<usize> {
 }
 
 /// Decodes a string literal such as `"\n"`.
-fn unquoted(text: &str) -> Result<String, TemplateError> {
+fn unquote(text: &str) -> Result<String, TemplateError> {
     let wrong = || TemplateError::InvalidString(text.into());
     let quote = text.chars().next().unwrap_or('"');
     let inside = text
@@ -130,14 +134,14 @@ fn unquoted(text: &str) -> Result<String, TemplateError> {
 }
 
 /// Translates a kubectl path into an RFC 9535 query.
-fn path_of(text: &str) -> Result<String, TemplateError> {
+fn translate_path(text: &str) -> Result<String, TemplateError> {
     // Inside a `range`, both `$` and `@` refer to the current element.
     let mut rest = text.strip_prefix(['$', '@']).unwrap_or(text);
     let mut query = String::from("$");
     while !rest.is_empty() {
         if rest.starts_with('[') {
-            let end =
-                end_of(rest, ']').ok_or_else(|| TemplateError::MissingBracket(text.into()))?;
+            let end = find_unquoted(rest, ']')
+                .ok_or_else(|| TemplateError::MissingBracket(text.into()))?;
             let (selector, after) = rest.split_at(end + 1);
             query += selector;
             rest = after;
@@ -182,21 +186,21 @@ fn path_of(text: &str) -> Result<String, TemplateError> {
     Ok(query)
 }
 
-fn fill(parts: &[Part], value: &Value, text: &mut String) {
+fn render_parts(parts: &[TemplatePart], value: &Value, text: &mut String) {
     let values = |path: &str| value.query(path).unwrap_or_default();
     for part in parts {
         match part {
-            Part::Text(own) => text.push_str(own),
-            Part::Path(path) => {
+            TemplatePart::Text(own) => text.push_str(own),
+            TemplatePart::Path(path) => {
                 let shown = values(path).into_iter().map(|value| match value {
                     Value::String(text) => text.clone(),
                     other => other.to_string(),
                 });
                 text.push_str(&shown.collect::<Vec<_>>().join(" "));
             }
-            Part::Range(path, parts) => {
+            TemplatePart::Range(path, parts) => {
                 for value in values(path) {
-                    fill(parts, value, text);
+                    render_parts(parts, value, text);
                 }
             }
         }
@@ -211,7 +215,7 @@ mod tests {
     /// The expected values are from kubectl 1.37: `kubectl label --local -f pod.json my-label=1
     /// --overwrite -o jsonpath=…`.
     #[test]
-    fn templates_give_what_they_give_in_kubectl() {
+    fn rendering_matches_kubectl() {
         let pod = json!({
             "apiVersion": "v1",
             "kind": "Pod",
@@ -246,13 +250,13 @@ mod tests {
             // kubectl treats this as literal text.
             (".metadata.name", "a"),
         ] {
-            let filled = Template::parse(template).unwrap().render(&pod);
+            let filled = JsonPathTemplate::parse(template).unwrap().render(&pod);
             assert_eq!(filled, expected, "{template}");
         }
     }
 
     #[test]
-    fn a_template_that_is_none_is_refused_with_the_reason() {
+    fn invalid_templates_are_rejected() {
         for (template, reason) in [
             ("{.a", "missing }"),
             ("{range .items[*]}{.a}", "{end}"),
@@ -261,9 +265,9 @@ mod tests {
             ("{.a[?(]}", "is not a valid path"),
             ("{\"a}", "missing }"),
         ] {
-            let problem = Template::parse(template).unwrap_err().to_string();
+            let problem = JsonPathTemplate::parse(template).unwrap_err().to_string();
             assert!(problem.contains(reason), "{template}: {problem}");
         }
-        assert!(Template::parse(&"{range .a}".repeat(10_000)).is_err());
+        assert!(JsonPathTemplate::parse(&"{range .a}".repeat(10_000)).is_err());
     }
 }

@@ -1,9 +1,9 @@
 //! Parses etcd keys into Kubernetes object names and roots. A root is the prefix of all keys of one
 //! API server.
 
-use crate::resource::is_in_namespaces;
+use crate::resource::is_built_in_namespaced;
 use etcd_file::ReadAt;
-use etcd_file::bolt::Bolt;
+use etcd_file::bolt::BoltFile;
 use etcd_file::mvcc::{KeyValue, RecordKey};
 use serde::Serialize;
 use std::collections::BTreeSet;
@@ -12,7 +12,7 @@ const KUBERNETES: &str = "/registry/";
 const OPENSHIFT: &str = "/kubernetes.io/";
 
 /// The default roots, sorted: two for OpenShift and one for all other API servers.
-pub const USUAL_ROOTS: [&str; 3] = [OPENSHIFT, "/openshift.io/", KUBERNETES];
+pub const DEFAULT_KEY_ROOTS: [&str; 3] = [OPENSHIFT, "/openshift.io/", KUBERNETES];
 
 /// Limits on the number of path segments and bytes in a root.
 const MAX_PARTS: usize = 8;
@@ -20,12 +20,12 @@ const MAX_ROOT_BYTES: usize = 512;
 /// Far more API servers than can share one etcd.
 const MAX_ROOTS: usize = 10_000;
 /// An API server's oldest records include the objects that it created on its first start.
-const OLDEST: usize = 1000;
+const OLDEST_RECORDS_TO_SCAN: usize = 1000;
 
 /// Normalizes an API server's `--etcd-prefix` to a root, which starts and ends with a slash
 /// (kubernetes/apiserver: `pkg/storage/etcd3/store.go`).
 #[must_use]
-pub fn root_of_flag(prefix: &str) -> String {
+pub fn root_from_etcd_prefix(prefix: &str) -> String {
     let mut parts = Vec::new();
     for part in prefix.split('/') {
         match part {
@@ -41,7 +41,7 @@ pub fn root_of_flag(prefix: &str) -> String {
 /// Returns the key of the `kube-system` namespace, whose UID identifies the cluster.
 #[must_use]
 pub fn cluster_namespace_key(prefix: &str) -> String {
-    format!("{}namespaces/kube-system", root_of_flag(prefix))
+    format!("{}namespaces/kube-system", root_from_etcd_prefix(prefix))
 }
 
 /// Returns the possible `kube-system` keys of a cluster whose prefix is unknown.
@@ -52,7 +52,7 @@ pub fn cluster_namespace_keys() -> [String; 2] {
 
 /// The identity of a Kubernetes object, parsed from its key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Object {
+pub struct ObjectIdentity {
     /// Such as `ConfigMap`. `None` if the value is encrypted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kind: Option<String>,
@@ -67,8 +67,8 @@ pub struct Object {
 /// Parses a key of the form `/registry/[group/]resource/[namespace/]name`. A group contains a dot,
 /// and `services` holds two resources.
 #[must_use]
-pub fn object_of(key: &[u8], kind: &str) -> Option<Object> {
-    let path = match root_of(key) {
+pub fn parse_object_key(key: &[u8], kind: &str) -> Option<ObjectIdentity> {
+    let path = match infer_root(key) {
         Some(root) => key.get(root.len()..)?,
         // For an unknown resource, assume a root of one segment.
         None => {
@@ -77,13 +77,13 @@ pub fn object_of(key: &[u8], kind: &str) -> Option<Object> {
             path.get(end + 1..)?
         }
     };
-    object_below(path, kind)
+    parse_object_path(path, kind)
 }
 
-/// Like [`object_of`], for the part of a key after its root.
-pub(crate) fn object_below(path: &[u8], kind: &str) -> Option<Object> {
-    let path = Path::of(std::str::from_utf8(path).ok()?)?;
-    Some(Object {
+/// Like [`parse_object_key`], for the part of a key after its root.
+pub(crate) fn parse_object_path(path: &[u8], kind: &str) -> Option<ObjectIdentity> {
+    let path = KeyPath::parse(std::str::from_utf8(path).ok()?)?;
+    Some(ObjectIdentity {
         kind: Some(kind)
             .filter(|kind| !kind.is_empty())
             .map(str::to_string),
@@ -94,14 +94,14 @@ pub(crate) fn object_below(path: &[u8], kind: &str) -> Option<Object> {
 }
 
 /// The part of a key after its root.
-struct Path<'k> {
+struct KeyPath<'k> {
     resource: &'k str,
     namespace: Option<&'k str>,
     name: &'k str,
 }
 
-impl<'k> Path<'k> {
-    fn of(path: &'k str) -> Option<Self> {
+impl<'k> KeyPath<'k> {
+    fn parse(path: &'k str) -> Option<Self> {
         let (first, rest) = path.split_once('/')?;
         let (resource, rest) = if first.contains('.') || first == "services" {
             let (second, rest) = rest.split_once('/')?;
@@ -116,7 +116,7 @@ impl<'k> Path<'k> {
             Some((namespace, name)) => (Some(namespace), name),
             None => (None, rest),
         };
-        Some(Path {
+        Some(KeyPath {
             resource,
             namespace,
             name,
@@ -126,7 +126,7 @@ impl<'k> Path<'k> {
     /// Returns whether this is a well-formed path of a built-in resource.
     fn is_built_in(&self) -> bool {
         let is_whole = !self.name.is_empty() && !self.name.contains('/');
-        is_whole && is_in_namespaces(self.resource) == Some(self.namespace.is_some())
+        is_whole && is_built_in_namespaced(self.resource) == Some(self.namespace.is_some())
     }
 
     fn is_custom(&self) -> bool {
@@ -135,36 +135,36 @@ impl<'k> Path<'k> {
 }
 
 /// Returns the shortest prefix of `key` whose remainder satisfies `is_object`.
-fn root_where(key: &[u8], is_object: impl Fn(&str, &Path<'_>) -> bool) -> Option<&str> {
+fn find_root(key: &[u8], is_object: impl Fn(&str, &KeyPath<'_>) -> bool) -> Option<&str> {
     let key = std::str::from_utf8(key).ok()?;
     let key = key.starts_with('/').then_some(key)?;
     let parts = key.match_indices('/').take(MAX_PARTS);
     let mut places = parts.map(|(at, _)| key.split_at(at + 1));
     let found =
-        places.find(|(root, path)| Path::of(path).is_some_and(|path| is_object(root, &path)));
+        places.find(|(root, path)| KeyPath::parse(path).is_some_and(|path| is_object(root, &path)));
     found.map(|(root, _)| root)
 }
 
 /// Infers the root from an object's key alone.
 #[must_use]
-pub fn root_of(key: &[u8]) -> Option<&str> {
-    root_where(key, |root, path| {
+pub fn infer_root(key: &[u8]) -> Option<&str> {
+    find_root(key, |root, path| {
         path.is_built_in() || (root != "/" && path.is_custom())
     })
 }
 
 /// Collects the API server roots that occur in a set of keys.
 #[derive(Debug, Default)]
-pub struct Roots(BTreeSet<String>);
+pub struct KeyRoots(BTreeSet<String>);
 
-impl Roots {
-    pub fn see(&mut self, key: &[u8]) {
+impl KeyRoots {
+    pub fn observe(&mut self, key: &[u8]) {
         // Custom resources and programs such as Calico reuse built-in resource names under their
         // group, but never `namespaces`.
-        let is_clear = |root: &str, path: &Path<'_>| {
+        let is_clear = |root: &str, path: &KeyPath<'_>| {
             path.is_built_in() && (!ends_with_group(root) || path.resource == "namespaces")
         };
-        let root = root_where(key, is_clear);
+        let root = find_root(key, is_clear);
         if let Some(root) = root.filter(|root| root.len() <= MAX_ROOT_BYTES)
             && self.0.len() < MAX_ROOTS
             && !self.0.contains(root)
@@ -174,7 +174,7 @@ impl Roots {
     }
 
     #[must_use]
-    pub fn all(self) -> Vec<String> {
+    pub fn into_sorted(self) -> Vec<String> {
         self.0.into_iter().collect()
     }
 }
@@ -188,17 +188,17 @@ fn ends_with_group(root: &str) -> bool {
 /// Returns whether the oldest records of a database have a default root. Takes constant time. Read
 /// errors yield false, and are reported later when the objects are read.
 #[must_use]
-pub fn begins_with_usual_root(database: &dyn ReadAt) -> bool {
+pub fn starts_with_default_root(database: &dyn ReadAt) -> bool {
     let look = || {
-        let bolt = Bolt::open(database).ok()?;
+        let bolt = BoltFile::open(database).ok()?;
         let mut records = bolt.cursor(b"key").ok()??;
-        for _ in 0..OLDEST {
+        for _ in 0..OLDEST_RECORDS_TO_SCAN {
             let mut item = records.next().ok()??;
             let is_deletion = RecordKey::parse(item.key).ok()?.tombstone;
             let place = KeyValue::decode(&mut item.value).ok()?.key;
             let bytes = place.end.saturating_sub(place.start);
-            let root = root_of(item.value.piece(place.start, bytes).ok()?);
-            if !is_deletion && root.is_some_and(|root| USUAL_ROOTS.contains(&root)) {
+            let root = infer_root(item.value.chunk(place.start, bytes).ok()?);
+            if !is_deletion && root.is_some_and(|root| DEFAULT_KEY_ROOTS.contains(&root)) {
                 return Some(());
             }
         }
@@ -212,7 +212,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_names_resource_namespace_and_name() {
+    fn parses_resource_namespace_and_name() {
         for (key, wanted) in [
             ("/registry/pods/default/a", "pods default a"),
             ("/registry/minions/node1", "minions - node1"),
@@ -231,7 +231,7 @@ mod tests {
             ),
             ("/kubernetes.io/pods/default/a", "pods default a"),
         ] {
-            let object = object_of(key.as_bytes(), "").unwrap();
+            let object = parse_object_key(key.as_bytes(), "").unwrap();
             let namespace = object.namespace.as_deref().unwrap_or("-");
             let found = format!("{} {namespace} {}", object.resource, object.name);
             assert_eq!(found, wanted);
@@ -243,12 +243,12 @@ mod tests {
             "/registry/health",
             "/registry/services/specs",
         ] {
-            assert_eq!(object_of(other.as_bytes(), ""), None, "{other}");
+            assert_eq!(parse_object_key(other.as_bytes(), ""), None, "{other}");
         }
     }
 
     #[test]
-    fn a_flag_means_the_root_that_the_api_server_makes_of_it() {
+    fn normalizes_prefix_like_api_server() {
         for (flag, root) in [
             ("/registry", "/registry/"),
             ("default_tenant-a", "/default_tenant-a/"),
@@ -257,7 +257,7 @@ mod tests {
             ("/", "/"),
             ("", "/"),
         ] {
-            assert_eq!(root_of_flag(flag), root, "{flag}");
+            assert_eq!(root_from_etcd_prefix(flag), root, "{flag}");
         }
         assert_eq!(
             cluster_namespace_key("registry/"),
@@ -266,8 +266,8 @@ mod tests {
     }
 
     #[test]
-    fn keys_show_the_roots_of_their_api_servers() {
-        let mut roots = Roots::default();
+    fn detects_roots_from_keys() {
+        let mut roots = KeyRoots::default();
         for key in [
             "/registry/pods/default/a",
             "/registry/crd.projectcalico.org/networkpolicies/shop/a",
@@ -284,15 +284,15 @@ mod tests {
             "",
             "/",
         ] {
-            roots.see(key.as_bytes());
+            roots.observe(key.as_bytes());
         }
-        roots.see(b"/\xff/pods/default/a");
+        roots.observe(b"/\xff/pods/default/a");
         let expected = ["/a/registry/", "/clusters/prod.example.com/", "/registry/"];
-        assert_eq!(roots.all(), expected);
+        assert_eq!(roots.into_sorted(), expected);
     }
 
     #[test]
-    fn objects_of_other_roots_have_their_own_names() {
+    fn parses_objects_under_custom_roots() {
         for (key, resource) in [
             ("/default_a/configmaps/shop/web", "configmaps"),
             ("/a/registry/configmaps/shop/web", "configmaps"),
@@ -302,7 +302,7 @@ mod tests {
             ),
             ("/a/registry/masterleases/10.0.0.1", "masterleases"),
         ] {
-            let object = object_of(key.as_bytes(), "").unwrap();
+            let object = parse_object_key(key.as_bytes(), "").unwrap();
             assert_eq!(object.resource, resource, "{key}");
         }
     }

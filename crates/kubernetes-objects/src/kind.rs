@@ -12,7 +12,7 @@ const MAX_KIND_BYTES: usize = 63;
 /// Returns the kind, such as `ConfigMap`, from the first bytes of a value. The kind is empty if the
 /// value is encrypted or does not start with it. Returns `None` if it is not a Kubernetes object.
 #[must_use]
-pub fn label_of(prefix: &[u8]) -> Option<&str> {
+pub fn kind_label(prefix: &[u8]) -> Option<&str> {
     if prefix.starts_with(ENCRYPTED) {
         return Some("");
     }
@@ -21,7 +21,7 @@ pub fn label_of(prefix: &[u8]) -> Option<&str> {
         Some(message) => first_field(message, 1)
             .and_then(|meta| first_field(meta, 2))
             .and_then(|kind| std::str::from_utf8(kind).ok()),
-        None => match first_members(prefix) {
+        None => match json_type_meta(prefix) {
             Some((Some(_), kind)) => kind,
             _ => return None,
         },
@@ -36,9 +36,9 @@ pub fn label_of(prefix: &[u8]) -> Option<&str> {
 /// Returns the stored API version, such as `apps/v1`, and the kind from the first bytes of a value.
 /// Returns `None` if the value is encrypted or is not a Kubernetes object.
 #[must_use]
-pub fn type_of(prefix: &[u8]) -> Option<(&str, &str)> {
+pub fn parse_type_meta(prefix: &[u8]) -> Option<(&str, &str)> {
     let Some(message) = prefix.strip_prefix(PROTOBUF) else {
-        let (version, kind) = first_members(prefix)?;
+        let (version, kind) = json_type_meta(prefix)?;
         return version.zip(kind);
     };
     let meta = first_field(message, 1)?;
@@ -47,7 +47,7 @@ pub fn type_of(prefix: &[u8]) -> Option<(&str, &str)> {
 }
 
 /// Reads `apiVersion` and `kind` from the start of a JSON object, where the API server writes them.
-fn first_members(prefix: &[u8]) -> Option<(Option<&str>, Option<&str>)> {
+fn json_type_meta(prefix: &[u8]) -> Option<(Option<&str>, Option<&str>)> {
     let mut rest = prefix.strip_prefix(b"{")?;
     let (mut version, mut kind) = (None, None);
     for _ in 0..2 {
@@ -77,17 +77,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kind_of_an_object_is_found_at_the_start_of_its_value() {
+    fn reads_kind_from_value_prefix() {
         let protobuf = b"k8s\0\x0a\x0f\x0a\x02v1\x12\x09ConfigMap\x12\x03abc";
-        assert_eq!(label_of(protobuf), Some("ConfigMap"));
-        assert_eq!(type_of(protobuf), Some(("v1", "ConfigMap")));
+        assert_eq!(kind_label(protobuf), Some("ConfigMap"));
+        assert_eq!(parse_type_meta(protobuf), Some(("v1", "ConfigMap")));
         for json in [
             r#"{"apiVersion":"a/v1","kind":"Widget","metadata":{}}"#,
             r#"{"kind":"Widget","apiVersion":"a/v1","metadata":{}}"#,
             r#"{ "kind": "Widget", "apiVersion": "a/v1" }"#,
         ] {
-            assert_eq!(label_of(json.as_bytes()), Some("Widget"), "{json}");
-            assert_eq!(type_of(json.as_bytes()), Some(("a/v1", "Widget")), "{json}");
+            assert_eq!(kind_label(json.as_bytes()), Some("Widget"), "{json}");
+            assert_eq!(
+                parse_type_meta(json.as_bytes()),
+                Some(("a/v1", "Widget")),
+                "{json}"
+            );
         }
         for unknown in [
             &b"k8s:enc:aescbc:v1:key1:\x01\x02"[..],
@@ -95,8 +99,8 @@ mod tests {
             b"k8s\0",
             b"k8s\0\x0a\x0f\x0a\x02v1\x12\x09Config\nap",
         ] {
-            assert_eq!(label_of(unknown), Some(""), "{unknown:?}");
-            assert_eq!(type_of(b"k8s:enc:aescbc:v1:key1:\x01\x02"), None);
+            assert_eq!(kind_label(unknown), Some(""), "{unknown:?}");
+            assert_eq!(parse_type_meta(b"k8s:enc:aescbc:v1:key1:\x01\x02"), None);
         }
         for other in [
             "",
@@ -107,7 +111,7 @@ mod tests {
             r#"{"a":"b","kind":"Widget","apiVersion":"a/v1"}"#,
             r#"{"kind":1}"#,
         ] {
-            assert_eq!(label_of(other.as_bytes()), None, "{other}");
+            assert_eq!(kind_label(other.as_bytes()), None, "{other}");
         }
     }
 }

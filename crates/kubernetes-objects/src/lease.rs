@@ -1,10 +1,10 @@
 //! Reads node Leases, which each kubelet renews every 10 s.
 
-use crate::values::object;
+use crate::values::protobuf_message;
 use etcd_file::wire::{first_field, first_number};
 
 /// Key prefixes of node Leases: the default, and OpenShift's.
-pub const NODE_LEASES: [&str; 2] = [
+pub const NODE_LEASE_PREFIXES: [&str; 2] = [
     "/registry/leases/kube-node-lease/",
     "/kubernetes.io/leases/kube-node-lease/",
 ];
@@ -13,7 +13,7 @@ pub const NODE_LEASES: [&str; 2] = [
 /// `k8s.io/api/coordination/v1`).
 #[must_use]
 pub fn renewed_at_s(value: &[u8]) -> Option<i64> {
-    let spec = first_field(object(value)?, 2)?;
+    let spec = first_field(protobuf_message(value)?, 2)?;
     Some(first_number(first_field(spec, 4)?, 1)?.cast_signed())
 }
 
@@ -22,7 +22,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lease_says_when_it_was_renewed() {
+    fn reads_renew_time() {
         let field = |number: u8, content: &[u8]| {
             [&[number << 3 | 2, content.len() as u8], content].concat()
         };

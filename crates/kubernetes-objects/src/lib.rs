@@ -26,17 +26,17 @@ mod values;
 mod yaml;
 
 pub use attachments::{VolumeAttachment, volume_attachments};
-pub use decryption::{Keys, MARKER as ENCRYPTION_CONFIGURATION};
-pub use field_diff::{FieldChange, difference};
-pub use key::{Object, cluster_namespace_key, cluster_namespace_keys, object_of};
-pub use kind::{label_of, type_of};
-pub use lease::{NODE_LEASES, renewed_at_s};
-pub use lost_objects::{is_changed_by_people, loss_rank, loss_text};
-pub use resource::{Resource, built_in, kubectl_name};
-pub use restore_review::{Attention, Concern, Detail};
-pub use selector::{NotASelector, Selector};
+pub use decryption::{CONFIGURATION_MARKER as ENCRYPTION_CONFIGURATION, DecryptionKeys};
+pub use field_diff::{FieldChange, diff_fields};
+pub use key::{ObjectIdentity, cluster_namespace_key, cluster_namespace_keys, parse_object_key};
+pub use kind::{kind_label, parse_type_meta};
+pub use lease::{NODE_LEASE_PREFIXES, renewed_at_s};
+pub use lost_objects::{describe_loss, is_user_change, loss_rank};
+pub use resource::{ResourceType, built_in_resources, kubectl_name};
+pub use restore_review::{RestoreReview, ReviewConcern, ReviewRecordRef};
+pub use selector::{InvalidSelector, Selector};
 pub use values::{
-    created_at, is_terminating, last_writer, node_addresses, uid_of, volume_handle, written_at,
+    created_at, is_terminating, last_writer, node_addresses, object_uid, volume_handle, written_at,
     written_by,
 };
-pub use yaml::or_default;
+pub use yaml::null_as_default;

@@ -1,16 +1,16 @@
 //! Ranks the objects that a restore changes by how much the user would miss them.
 
-use crate::{Object, difference, stored};
-use etcd_file::keyspace::ChangeType;
+use crate::{ObjectIdentity, diff_fields, stored};
+use etcd_file::keyspace::KeyDifferenceKind;
 
 /// Resources that users write, worst loss first. Controllers recreate all others.
-const WRITTEN_BY_PEOPLE: [&str; 14] = [
+const USER_MANAGED_RESOURCES: [&str; 14] = [
     "namespaces",
     "persistentvolumeclaims",
     "persistentvolumes",
     "customresourcedefinitions",
     "statefulsets",
-    CUSTOM,
+    ANY_CUSTOM_RESOURCE,
     "deployments",
     "daemonsets",
     "secrets",
@@ -22,14 +22,14 @@ const WRITTEN_BY_PEOPLE: [&str; 14] = [
     "networkpolicies",
 ];
 /// Stands for all custom resources.
-const CUSTOM: &str = "";
+const ANY_CUSTOM_RESOURCE: &str = "";
 /// ConfigMaps that are created in every namespace.
-const MADE_EVERYWHERE: [&str; 2] = ["kube-root-ca.crt", "openshift-service-ca.crt"];
+const AUTO_CREATED_CONFIG_MAPS: [&str; 2] = ["kube-root-ca.crt", "openshift-service-ca.crt"];
 
 /// Ranks the loss of an object; lower is worse. Returns `None` if a controller recreates it.
 #[must_use]
-pub fn loss_rank(object: &Object) -> Option<usize> {
-    if MADE_EVERYWHERE.contains(&object.name.as_str()) {
+pub fn loss_rank(object: &ObjectIdentity) -> Option<usize> {
+    if AUTO_CREATED_CONFIG_MAPS.contains(&object.name.as_str()) {
         return None;
     }
     let (group, resource) = match object.resource.rsplit_once('/') {
@@ -37,26 +37,30 @@ pub fn loss_rank(object: &Object) -> Option<usize> {
         None => ("", object.resource.as_str()),
     };
     let is_custom = group.contains('.') && !group.ends_with(".k8s.io");
-    let resource = if is_custom { CUSTOM } else { resource };
-    let mut all = WRITTEN_BY_PEOPLE.iter();
+    let resource = if is_custom {
+        ANY_CUSTOM_RESOURCE
+    } else {
+        resource
+    };
+    let mut all = USER_MANAGED_RESOURCES.iter();
     let rank = all.position(|known| *known == resource)?;
     // System components change only during upgrades, so they rank last.
     let namespace = object.namespace.as_deref().unwrap_or_default();
     let is_own = namespace.starts_with("kube-") || namespace.starts_with("openshift-");
     Some(match is_own {
-        true => rank + WRITTEN_BY_PEOPLE.len(),
+        true => rank + USER_MANAGED_RESOURCES.len(),
         false => rank,
     })
 }
 
 /// Returns whether two values differ outside `status`. An unreadable value counts as changed.
 #[must_use]
-pub fn is_changed_by_people(from: Option<&[u8]>, to: Option<&[u8]>) -> bool {
+pub fn is_user_change(from: Option<&[u8]>, to: Option<&[u8]>) -> bool {
     let read = |value: Option<&[u8]>| stored::read(value?, 0).ok();
     let (Some(from), Some(to)) = (read(from), read(to)) else {
         return true;
     };
-    let changes = difference(&from.object, &to.object);
+    let changes = diff_fields(&from.object, &to.object);
     changes.iter().any(|change| {
         let is_status = change.field == "status" || change.field.starts_with("status.");
         !is_status
@@ -65,11 +69,11 @@ pub fn is_changed_by_people(from: Option<&[u8]>, to: Option<&[u8]>) -> bool {
 
 /// Describes what a restore does to an object. The text follows the object's name.
 #[must_use]
-pub fn loss_text(change: ChangeType) -> &'static str {
+pub fn describe_loss(change: KeyDifferenceKind) -> &'static str {
     match change {
-        ChangeType::Vanishes => "created after the recovery point; will be removed",
-        ChangeType::Returns => "deleted after the recovery point; will be recreated",
-        ChangeType::Differs => "modified after the recovery point; will be reverted",
+        KeyDifferenceKind::Vanishes => "created after the recovery point; will be removed",
+        KeyDifferenceKind::Returns => "deleted after the recovery point; will be recreated",
+        KeyDifferenceKind::Differs => "modified after the recovery point; will be reverted",
     }
 }
 
@@ -78,7 +82,7 @@ mod tests {
     use super::*;
 
     fn rank(resource: &str, namespace: &str, name: &str) -> Option<usize> {
-        loss_rank(&Object {
+        loss_rank(&ObjectIdentity {
             kind: None,
             resource: resource.into(),
             namespace: Some(namespace.into()).filter(|name: &String| !name.is_empty()),
@@ -87,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn what_people_write_is_missed_and_what_controllers_write_is_not() {
+    fn ranks_only_user_managed_objects() {
         let order = [
             rank("namespaces", "", "shop"),
             rank("persistentvolumeclaims", "shop", "data-db-0"),
@@ -112,14 +116,14 @@ mod tests {
     }
 
     #[test]
-    fn a_new_status_is_no_change_by_people() {
+    fn status_update_is_not_a_user_change() {
         let deployment = |replicas: u32, ready: u32| {
             let text = format!(
                 r#"{{"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {{"name": "web"}}, "spec": {{"replicas": {replicas}}}, "status": {{"readyReplicas": {ready}}}}}"#
             );
             text.into_bytes()
         };
-        let is_changed = |from: &[u8], to: &[u8]| is_changed_by_people(Some(from), Some(to));
+        let is_changed = |from: &[u8], to: &[u8]| is_user_change(Some(from), Some(to));
         assert!(!is_changed(&deployment(3, 1), &deployment(3, 3)));
         assert!(is_changed(&deployment(1, 1), &deployment(3, 1)));
         assert!(is_changed(b"k8s:enc:aescbc:v1:key:1", &deployment(3, 1)));

@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use std::sync::LazyLock;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Resource {
+pub struct ResourceType {
     pub plural: String,
     pub kind: String,
     /// Empty for the core group.
@@ -90,16 +90,17 @@ volumeattributesclasses VolumeAttributesClass vac storage.k8s.io no
 const INTERNAL: [&str; 3] = ["masterleases", "peerserverleases", "ranges"];
 
 /// Returns whether a built-in resource is namespaced, or `None` for any other resource.
-pub(crate) fn is_in_namespaces(stored_as: &str) -> Option<bool> {
+pub(crate) fn is_built_in_namespaced(stored_as: &str) -> Option<bool> {
     static ALL: LazyLock<HashMap<String, bool>> = LazyLock::new(|| {
-        let served = built_in().map(|resource| (resource.stored_as, resource.is_namespaced));
+        let served =
+            built_in_resources().map(|resource| (resource.stored_as, resource.is_namespaced));
         let internal = INTERNAL.map(|name| (name.to_string(), false));
         served.chain(internal).collect()
     });
     ALL.get(stored_as).copied()
 }
 
-pub fn built_in() -> impl Iterator<Item = Resource> {
+pub fn built_in_resources() -> impl Iterator<Item = ResourceType> {
     let or_empty = |text: &str| text.trim_start_matches('-').to_string();
     BUILT_IN.lines().filter_map(move |line| {
         let words: Vec<_> = line.split(' ').collect();
@@ -107,7 +108,7 @@ pub fn built_in() -> impl Iterator<Item = Resource> {
             return None;
         };
         let (plural, stored_as) = plural.split_once('/').unwrap_or((plural, plural));
-        Some(Resource {
+        Some(ResourceType {
             plural: plural.into(),
             kind: (*kind).into(),
             group: or_empty(group),
@@ -124,8 +125,11 @@ pub fn built_in() -> impl Iterator<Item = Resource> {
 /// For display only: JSON, metric labels and the output of pods use the storage name.
 #[must_use]
 pub fn kubectl_name(stored_as: &str) -> String {
-    static PLURALS: LazyLock<HashMap<String, String>> =
-        LazyLock::new(|| built_in().map(|one| (one.stored_as, one.plural)).collect());
+    static PLURALS: LazyLock<HashMap<String, String>> = LazyLock::new(|| {
+        built_in_resources()
+            .map(|one| (one.stored_as, one.plural))
+            .collect()
+    });
     let stored_as = stored_as.strip_prefix("services/").unwrap_or(stored_as);
     match (PLURALS.get(stored_as), stored_as.split_once('/')) {
         (Some(plural), _) => plural.clone(),
@@ -134,16 +138,16 @@ pub fn kubectl_name(stored_as: &str) -> String {
     }
 }
 
-impl Resource {
+impl ResourceType {
     #[must_use]
-    pub fn of_crd(crd: &Value) -> Option<Self> {
+    pub fn from_crd(crd: &Value) -> Option<Self> {
         let spec = crd.get("spec")?;
         let names = spec.get("names")?;
         let text = |object: &Value, name| Some(object.get(name)?.as_str()?.to_string());
         let (plural, group) = (text(names, "plural")?, text(spec, "group")?);
         let short = names.get("shortNames").and_then(Value::as_array);
         let short = short.into_iter().flatten().filter_map(Value::as_str);
-        Some(Resource {
+        Some(ResourceType {
             stored_as: format!("{group}/{plural}"),
             plural,
             kind: text(names, "kind")?,
@@ -180,9 +184,11 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn resources_have_the_names_that_kubectl_knows() {
+    fn resolves_kubectl_names() {
         let find = |name: &str| {
-            let found: Vec<_> = built_in().filter(|one| one.is_named(name)).collect();
+            let found: Vec<_> = built_in_resources()
+                .filter(|one| one.is_named(name))
+                .collect();
             assert!(found.len() < 2, "{name}: {found:?}");
             found.into_iter().next().map(|one| one.stored_as)
         };
@@ -206,7 +212,10 @@ mod tests {
         ] {
             assert_eq!(find(name).as_deref(), stored_as, "{name}");
         }
-        assert_eq!(built_in().count(), BUILT_IN.trim().lines().count());
+        assert_eq!(
+            built_in_resources().count(),
+            BUILT_IN.trim().lines().count()
+        );
     }
 
     #[test]
@@ -228,12 +237,12 @@ mod tests {
     }
 
     #[test]
-    fn a_crd_names_its_resource() {
+    fn builds_resource_from_crd() {
         let crd = json!({"spec": {
             "group": "example.com", "scope": "Namespaced",
             "names": {"plural": "widgets", "kind": "Widget", "shortNames": ["wd"]},
         }});
-        let widget = Resource::of_crd(&crd).unwrap();
+        let widget = ResourceType::from_crd(&crd).unwrap();
         for name in ["wd", "widget", "widgets.example.com"] {
             assert!(widget.is_named(name), "{name}");
         }

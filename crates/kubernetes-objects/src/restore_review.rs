@@ -1,14 +1,14 @@
 //! Collects the objects to review after a restore, because reverting them has side effects.
 
-use crate::{Object, node_addresses, volume_handle};
-use etcd_file::keyspace::ChangeType;
+use crate::{ObjectIdentity, node_addresses, volume_handle};
+use etcd_file::keyspace::KeyDifferenceKind;
 use std::collections::BTreeMap;
 
 /// The maximum number of objects listed per concern.
 const MAX_NAMES: usize = 10;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Reason {
+enum ReviewReason {
     NewNodes,
     NewMachines,
     NewVolumes,
@@ -21,17 +21,17 @@ enum Reason {
     Leases,
 }
 
-impl Reason {
-    fn of(resource: &str, change: ChangeType) -> Option<Self> {
-        use ChangeType::{Returns, Vanishes};
+impl ReviewReason {
+    fn for_change(resource: &str, change: KeyDifferenceKind) -> Option<Self> {
+        use KeyDifferenceKind::{Returns, Vanishes};
         let kind = resource.rsplit('/').next().unwrap_or(resource);
         Some(match (kind, change) {
-            ("minions", Vanishes) => Reason::NewNodes,
-            ("machines", Vanishes) => Reason::NewMachines,
-            ("persistentvolumes", Vanishes) => Reason::NewVolumes,
-            ("persistentvolumes", Returns) => Reason::DeletedVolumes,
-            ("pods", Vanishes) => Reason::NewPods,
-            ("pods", Returns) => Reason::DeletedPods,
+            ("minions", Vanishes) => ReviewReason::NewNodes,
+            ("machines", Vanishes) => ReviewReason::NewMachines,
+            ("persistentvolumes", Vanishes) => ReviewReason::NewVolumes,
+            ("persistentvolumes", Returns) => ReviewReason::DeletedVolumes,
+            ("pods", Vanishes) => ReviewReason::NewPods,
+            ("pods", Returns) => ReviewReason::DeletedPods,
             (
                 "clusterrolebindings"
                 | "rolebindings"
@@ -41,56 +41,56 @@ impl Reason {
                 | "groups"
                 | "serviceaccounts",
                 change,
-            ) if change != Vanishes => Reason::OldRights,
-            ("secrets", change) if change != Vanishes => Reason::OldSecrets,
+            ) if change != Vanishes => ReviewReason::OldRights,
+            ("secrets", change) if change != Vanishes => ReviewReason::OldSecrets,
             ("validatingwebhookconfigurations" | "mutatingwebhookconfigurations", _) => {
-                Reason::Webhooks
+                ReviewReason::Webhooks
             }
-            ("leases", _) => Reason::Leases,
+            ("leases", _) => ReviewReason::Leases,
             _ => return None,
         })
     }
 
     fn text(self) -> &'static str {
         match self {
-            Reason::NewNodes => {
+            ReviewReason::NewNodes => {
                 "Nodes that joined after the backup. The restored cluster has no record of them, \
                  but their pods may still be writing to volumes. Mounting those volumes on \
                  another node can corrupt data. Power off these nodes, or stop their kubelets and \
                  pods, before you run `etcd-lifeboat cluster-restore --continue`"
             }
-            Reason::NewMachines => {
+            ReviewReason::NewMachines => {
                 "Machines created after the backup. The restored cluster has no record of them, \
                  so they keep running and incurring costs until you delete them from your \
                  infrastructure provider"
             }
-            Reason::NewVolumes => {
+            ReviewReason::NewVolumes => {
                 "PersistentVolumes created after the backup. The restored cluster has no record \
                  of them, but their data remains with the storage provider and will not be \
                  cleaned up automatically"
             }
-            Reason::DeletedVolumes => {
+            ReviewReason::DeletedVolumes => {
                 "PersistentVolumes deleted after the backup. The objects are restored, but \
                  their data may be gone"
             }
-            Reason::NewPods => {
+            ReviewReason::NewPods => {
                 "Pods started after the backup. The restored cluster has no record of them, so \
                  they will run only until the kubelet terminates them"
             }
-            Reason::DeletedPods => "Pods deleted after the backup. They may start again",
-            Reason::OldRights => {
+            ReviewReason::DeletedPods => "Pods deleted after the backup. They may start again",
+            ReviewReason::OldRights => {
                 "Permissions and accounts changed or deleted after the backup. Restoring \
                  them reinstates any access that has since been revoked"
             }
-            Reason::OldSecrets => {
+            ReviewReason::OldSecrets => {
                 "Secrets changed or deleted after the backup. Rotated passwords and tokens \
                  revert to their old values"
             }
-            Reason::Webhooks => {
+            ReviewReason::Webhooks => {
                 "Admission webhooks affected by the restore. A webhook with failurePolicy: Fail \
                  blocks matching API requests while its service is down"
             }
-            Reason::Leases => {
+            ReviewReason::Leases => {
                 "Leases affected by the restore. Controllers that use leader election may stay \
                  idle until the old lease expires"
             }
@@ -98,14 +98,17 @@ impl Reason {
     }
 
     /// Returns whether the objects are only counted, not listed.
-    fn is_counted(self) -> bool {
-        matches!(self, Reason::Leases | Reason::NewPods | Reason::DeletedPods)
+    fn is_count_only(self) -> bool {
+        matches!(
+            self,
+            ReviewReason::Leases | ReviewReason::NewPods | ReviewReason::DeletedPods
+        )
     }
 }
 
 /// A group of objects that need review for the same reason.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Concern {
+pub struct ReviewConcern {
     /// Describes the objects and why they matter.
     pub reason: &'static str,
     pub count: u64,
@@ -116,66 +119,72 @@ pub struct Concern {
 /// Refers to an etcd record that holds an object's external identifier: a node's addresses or a
 /// volume's handle.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Detail {
+pub struct ReviewRecordRef {
     pub key: String,
     pub revision: i64,
     /// Whether the record is in the restored data, as opposed to the data being replaced.
     pub is_restored: bool,
 }
 
-struct Named {
+struct ListedObject {
     name: String,
-    detail: Option<Detail>,
+    detail: Option<ReviewRecordRef>,
 }
 
 /// Accumulates the changed objects that need review.
 #[derive(Default)]
-pub struct Attention {
-    concerns: BTreeMap<Reason, (u64, Vec<Named>)>,
+pub struct RestoreReview {
+    concerns: BTreeMap<ReviewReason, (u64, Vec<ListedObject>)>,
 }
 
-impl Attention {
+impl RestoreReview {
     /// Records a change. `revision` is that of the record which the change removes or restores.
-    pub fn see(&mut self, change: ChangeType, key: &str, object: &Object, revision: i64) {
-        let Some(reason) = Reason::of(&object.resource, change) else {
+    pub fn observe(
+        &mut self,
+        change: KeyDifferenceKind,
+        key: &str,
+        object: &ObjectIdentity,
+        revision: i64,
+    ) {
+        let Some(reason) = ReviewReason::for_change(&object.resource, change) else {
             return;
         };
         let (count, named) = self.concerns.entry(reason).or_default();
         *count += 1;
-        if reason.is_counted() || named.len() >= MAX_NAMES {
+        if reason.is_count_only() || named.len() >= MAX_NAMES {
             return;
         }
         let has_detail = matches!(
             reason,
-            Reason::NewNodes | Reason::NewVolumes | Reason::DeletedVolumes
+            ReviewReason::NewNodes | ReviewReason::NewVolumes | ReviewReason::DeletedVolumes
         );
-        named.push(Named {
+        named.push(ListedObject {
             name: match &object.namespace {
                 Some(namespace) => format!("{namespace}/{}", object.name),
                 None => object.name.clone(),
             },
-            detail: has_detail.then(|| Detail {
+            detail: has_detail.then(|| ReviewRecordRef {
                 key: key.into(),
                 revision,
-                is_restored: reason == Reason::DeletedVolumes,
+                is_restored: reason == ReviewReason::DeletedVolumes,
             }),
         });
     }
 
-    /// Returns the records whose values [`Attention::concerns`] needs.
-    pub fn details(&self) -> impl Iterator<Item = &Detail> {
+    /// Returns the records whose values [`RestoreReview::concerns`] needs.
+    pub fn needed_records(&self) -> impl Iterator<Item = &ReviewRecordRef> {
         let named = self.concerns.values().flat_map(|(_, named)| named);
         named.filter_map(|named| named.detail.as_ref())
     }
 
     /// Returns the concerns. An object whose value is missing or encrypted is listed by name only.
     #[must_use]
-    pub fn concerns(&self, values: &BTreeMap<Detail, Vec<u8>>) -> Vec<Concern> {
-        let described = |reason: Reason, named: &Named| {
+    pub fn concerns(&self, values: &BTreeMap<ReviewRecordRef, Vec<u8>>) -> Vec<ReviewConcern> {
+        let described = |reason: ReviewReason, named: &ListedObject| {
             let value = named.detail.as_ref().and_then(|detail| values.get(detail));
             let value = value.map_or(&[][..], Vec::as_slice);
             let detail = match reason {
-                Reason::NewNodes => node_addresses(value).join(", "),
+                ReviewReason::NewNodes => node_addresses(value).join(", "),
                 _ => volume_handle(value).unwrap_or_default(),
             };
             format!("{}  {detail}", named.name).trim_end().to_string()
@@ -183,7 +192,7 @@ impl Attention {
         let concerns = self
             .concerns
             .iter()
-            .map(|(reason, (count, named))| Concern {
+            .map(|(reason, (count, named))| ReviewConcern {
                 reason: reason.text(),
                 count: *count,
                 names: named
@@ -200,34 +209,42 @@ mod tests {
     use super::*;
 
     #[test]
-    fn objects_that_matter_are_named_before_controllers_go_on() {
-        let mut attention = Attention::default();
+    fn collects_objects_that_need_review() {
+        let mut attention = RestoreReview::default();
         let mut see = |resource: &str, name: &str, change| {
-            let object = Object {
+            let object = ObjectIdentity {
                 kind: None,
                 resource: resource.into(),
                 namespace: None,
                 name: name.into(),
             };
-            attention.see(change, &format!("/registry/{resource}/{name}"), &object, 7);
+            attention.observe(change, &format!("/registry/{resource}/{name}"), &object, 7);
         };
-        see("minions", "worker9", ChangeType::Vanishes);
-        see("minions", "worker1", ChangeType::Differs);
-        see("persistentvolumes", "pvc-1", ChangeType::Returns);
-        see("clusterrolebindings", "former-admin", ChangeType::Returns);
-        see("secrets", "new", ChangeType::Vanishes);
-        see("configmaps", "a", ChangeType::Returns);
-        see("machine.openshift.io/machines", "m1", ChangeType::Vanishes);
-        see("pods", "p1", ChangeType::Vanishes);
+        see("minions", "worker9", KeyDifferenceKind::Vanishes);
+        see("minions", "worker1", KeyDifferenceKind::Differs);
+        see("persistentvolumes", "pvc-1", KeyDifferenceKind::Returns);
+        see(
+            "clusterrolebindings",
+            "former-admin",
+            KeyDifferenceKind::Returns,
+        );
+        see("secrets", "new", KeyDifferenceKind::Vanishes);
+        see("configmaps", "a", KeyDifferenceKind::Returns);
+        see(
+            "machine.openshift.io/machines",
+            "m1",
+            KeyDifferenceKind::Vanishes,
+        );
+        see("pods", "p1", KeyDifferenceKind::Vanishes);
         for number in 0..12 {
-            see("secrets", &format!("s{number}"), ChangeType::Differs);
+            see("secrets", &format!("s{number}"), KeyDifferenceKind::Differs);
         }
-        let details: Vec<_> = attention.details().cloned().collect();
+        let details: Vec<_> = attention.needed_records().cloned().collect();
         let wanted = [
             ("minions/worker9", false),
             ("persistentvolumes/pvc-1", true),
         ];
-        let wanted = wanted.map(|(key, is_restored)| Detail {
+        let wanted = wanted.map(|(key, is_restored)| ReviewRecordRef {
             key: format!("/registry/{key}"),
             revision: 7,
             is_restored,

@@ -1,10 +1,12 @@
 //! Selects objects with `kubectl get` syntax: `deployments,services`, `configmap web`,
 //! `configmap/web secret/db`, or `all` for everything.
 
-use crate::key::{Object, object_below};
-use crate::resource::{Resource, built_in};
+use crate::key::{ObjectIdentity, parse_object_path};
+use crate::resource::{ResourceType, built_in_resources};
 
-pub use crate::key::{Roots, USUAL_ROOTS, begins_with_usual_root, root_of, root_of_flag};
+pub use crate::key::{
+    DEFAULT_KEY_ROOTS, KeyRoots, infer_root, root_from_etcd_prefix, starts_with_default_root,
+};
 
 pub const ALL: &str = "all";
 /// Cluster-scoped, but needed to restore a namespace's claims.
@@ -12,7 +14,7 @@ pub const VOLUMES: &str = "persistentvolumes";
 
 /// A kind and an optional name, as the user typed them.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Named {
+pub struct ResourceArg {
     pub kind: String,
     pub name: Option<String>,
 }
@@ -23,8 +25,8 @@ pub struct Named {
 pub struct InvalidSelection(String);
 
 /// Splits arguments into kinds and names.
-pub fn named(arguments: &[String]) -> Result<Vec<Named>, InvalidSelection> {
-    let with_name = |kind: &str, name: Option<&str>| Named {
+pub fn parse_resource_args(arguments: &[String]) -> Result<Vec<ResourceArg>, InvalidSelection> {
+    let with_name = |kind: &str, name: Option<&str>| ResourceArg {
         kind: kind.into(),
         name: name.map(str::to_string),
     };
@@ -62,29 +64,29 @@ pub fn named(arguments: &[String]) -> Result<Vec<Named>, InvalidSelection> {
 
 /// Selects objects of one resource, or of all resources.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Part {
+pub struct SelectionTerm {
     /// `None` matches every resource.
-    pub resource: Option<Resource>,
+    pub resource: Option<ResourceType>,
     pub name: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Selection {
+pub struct ObjectSelection {
     /// The API server's key prefixes, in order.
     pub roots: Vec<String>,
-    pub parts: Vec<Part>,
+    pub parts: Vec<SelectionTerm>,
     /// `None` for all namespaces.
     pub namespace: Option<String>,
 }
 
-impl Selection {
+impl ObjectSelection {
     /// Returns the object for a key, if the key is selected.
     #[must_use]
-    pub fn selects(&self, key: &[u8]) -> Option<Object> {
+    pub fn selects(&self, key: &[u8]) -> Option<ObjectIdentity> {
         let roots = self.roots.iter();
         let path = roots.filter_map(|root| key.strip_prefix(root.as_bytes()));
-        let object = object_below(path.min_by_key(|path| path.len())?, "")?;
-        let is_selected = |part: &Part| {
+        let object = parse_object_path(path.min_by_key(|path| path.len())?, "")?;
+        let is_selected = |part: &SelectionTerm| {
             let is_here = match (&part.resource, &self.namespace) {
                 (Some(resource), _) if !resource.is_namespaced => object.namespace.is_none(),
                 (_, Some(namespace)) => object.namespace.as_ref() == Some(namespace),
@@ -102,12 +104,12 @@ impl Selection {
     /// Returns the sorted key prefixes of the selection. None is a prefix of another.
     #[must_use]
     pub fn prefixes(&self) -> Vec<Vec<u8>> {
-        let of_part = |part: &Part| {
+        let of_part = |part: &SelectionTerm| {
             let of_root = |root: &String| match &part.resource {
                 None => root.clone(),
                 Some(resource) => {
                     let namespace = self.namespace.as_ref().filter(|_| resource.is_namespaced);
-                    let path = path_of(resource);
+                    let path = key_path(resource);
                     match (namespace, &part.name) {
                         (Some(namespace), name) => {
                             let name = name.as_deref().unwrap_or_default();
@@ -130,10 +132,10 @@ impl Selection {
 
     /// Returns the selected object's key under each root, or `None` if several objects can match.
     #[must_use]
-    pub fn only_key(&self) -> Option<Vec<Vec<u8>>> {
+    pub fn single_object_keys(&self) -> Option<Vec<Vec<u8>>> {
         match self.parts.as_slice() {
             [
-                Part {
+                SelectionTerm {
                     resource: Some(resource),
                     name: Some(_),
                 },
@@ -149,9 +151,9 @@ impl Selection {
 }
 
 /// Returns the key prefixes of a list of kinds, such as `secrets,widgets.example.com`.
-pub fn prefixes_of_kinds(kinds: &str) -> Result<Vec<String>, InvalidSelection> {
+pub fn key_prefixes_for_kinds(kinds: &str) -> Result<Vec<String>, InvalidSelection> {
     let of_kind = |name: &str| {
-        let built_in = built_in().find(|resource| resource.is_named(name));
+        let built_in = built_in_resources().find(|resource| resource.is_named(name));
         // `PLURAL.GROUP` is enough to locate a custom resource.
         let is_word = |text: &str| {
             !text.is_empty()
@@ -161,7 +163,7 @@ pub fn prefixes_of_kinds(kinds: &str) -> Result<Vec<String>, InvalidSelection> {
             .split_once('.')
             .filter(|(plural, group)| is_word(plural) && is_word(group));
         match (built_in, custom) {
-            (Some(resource), _) => Ok(path_of(&resource)),
+            (Some(resource), _) => Ok(key_path(&resource)),
             (None, Some((plural, group))) => Ok(format!("{group}/{plural}")),
             (None, None) => {
                 let name: String = name.chars().take(64).collect();
@@ -176,12 +178,12 @@ pub fn prefixes_of_kinds(kinds: &str) -> Result<Vec<String>, InvalidSelection> {
     let mut all = Vec::new();
     for kind in kinds {
         let path = of_kind(kind)?;
-        all.extend(USUAL_ROOTS.map(|root| format!("{root}{path}/")));
+        all.extend(DEFAULT_KEY_ROOTS.map(|root| format!("{root}{path}/")));
     }
     Ok(all)
 }
 
-fn path_of(resource: &Resource) -> String {
+fn key_path(resource: &ResourceType) -> String {
     match resource.stored_as.as_str() {
         stored_as @ ("specs" | "endpoints") => format!("services/{stored_as}"),
         stored_as => stored_as.into(),
@@ -193,8 +195,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kinds_are_named_as_for_kubectl_and_custom_ones_with_their_group() {
-        let prefixes = prefixes_of_kinds("Secret, widgets.example.com").unwrap();
+    fn resolves_kinds_to_key_prefixes() {
+        let prefixes = key_prefixes_for_kinds("Secret, widgets.example.com").unwrap();
         assert_eq!(prefixes.len(), 6);
         for one in [
             "/registry/secrets/",
@@ -203,27 +205,31 @@ mod tests {
         ] {
             assert!(prefixes.iter().any(|prefix| prefix == one), "{one}");
         }
-        assert_eq!(prefixes_of_kinds(""), Ok(Vec::new()));
+        assert_eq!(key_prefixes_for_kinds(""), Ok(Vec::new()));
         for wrong in ["widgets", "/", "a/b.c", "."] {
-            assert!(prefixes_of_kinds(wrong).is_err(), "{wrong}");
+            assert!(key_prefixes_for_kinds(wrong).is_err(), "{wrong}");
         }
     }
 
-    fn selection(arguments: &[&str], namespace: Option<&str>) -> Selection {
+    fn selection(arguments: &[&str], namespace: Option<&str>) -> ObjectSelection {
         let arguments: Vec<_> = arguments.iter().map(|one| (*one).to_string()).collect();
-        let part = |named: Named| Part {
-            resource: built_in().find(|one| one.is_named(&named.kind)),
+        let part = |named: ResourceArg| SelectionTerm {
+            resource: built_in_resources().find(|one| one.is_named(&named.kind)),
             name: named.name,
         };
-        Selection {
-            roots: USUAL_ROOTS.map(str::to_string).to_vec(),
-            parts: named(&arguments).unwrap().into_iter().map(part).collect(),
+        ObjectSelection {
+            roots: DEFAULT_KEY_ROOTS.map(str::to_string).to_vec(),
+            parts: parse_resource_args(&arguments)
+                .unwrap()
+                .into_iter()
+                .map(part)
+                .collect(),
             namespace: namespace.map(str::to_string),
         }
     }
 
     #[test]
-    fn objects_are_named_as_for_kubectl() {
+    fn selects_objects_by_kubectl_arguments() {
         for (arguments, namespace, selected) in [
             (
                 &["deploy,svc"][..],
@@ -273,12 +279,14 @@ mod tests {
                 );
             }
         }
-        let key = selection(&["svc/web"], Some("shop")).only_key().unwrap();
+        let key = selection(&["svc/web"], Some("shop"))
+            .single_object_keys()
+            .unwrap();
         assert_eq!(key[0], b"/registry/services/specs/shop/web");
-        assert_eq!(selection(&["svc/web"], None).only_key(), None);
+        assert_eq!(selection(&["svc/web"], None).single_object_keys(), None);
         for wrong in [&[][..], &["/web"], &["cm/"], &["cm/web", "db"], &[","]] {
             let wrong: Vec<_> = wrong.iter().map(|one| (*one).to_string()).collect();
-            assert!(named(&wrong).is_err(), "{wrong:?}");
+            assert!(parse_resource_args(&wrong).is_err(), "{wrong:?}");
         }
     }
 }

@@ -11,11 +11,11 @@ pub struct Selector(Vec<Requirement>);
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Requirement {
     label: String,
-    test: Test,
+    test: LabelOperator,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Test {
+enum LabelOperator {
     Exists(bool),
     In(Vec<String>),
     /// Also met if the label is missing.
@@ -27,13 +27,13 @@ enum Test {
     "{0:?} is not a valid label selector; use a form such as app=web, app!=web, app, !app or \
      \"app in (web, api)\""
 )]
-pub struct NotASelector(String);
+pub struct InvalidSelector(String);
 
 impl FromStr for Selector {
-    type Err = NotASelector;
+    type Err = InvalidSelector;
 
-    fn from_str(text: &str) -> Result<Self, NotASelector> {
-        let wrong = || NotASelector(text.into());
+    fn from_str(text: &str) -> Result<Self, InvalidSelector> {
+        let wrong = || InvalidSelector(text.into());
         let mut depth = 0usize;
         let parts = text.split(|char| {
             match char {
@@ -43,12 +43,12 @@ impl FromStr for Selector {
             }
             char == ',' && depth == 0
         });
-        let parts = parts.map(|part| requirement(part.trim()).ok_or_else(wrong));
+        let parts = parts.map(|part| parse_requirement(part.trim()).ok_or_else(wrong));
         Ok(Selector(parts.collect::<Result<_, _>>()?))
     }
 }
 
-fn requirement(text: &str) -> Option<Requirement> {
+fn parse_requirement(text: &str) -> Option<Requirement> {
     let one = |label: &str, test| {
         let label = label.trim();
         let is_label = |char: char| char.is_ascii_alphanumeric() || "-_./".contains(char);
@@ -63,20 +63,23 @@ fn requirement(text: &str) -> Option<Requirement> {
         let all = list.split(',').map(|value| value.trim().to_string());
         let (label, operator) = head.trim().rsplit_once(char::is_whitespace)?;
         return match operator {
-            "in" => one(label, Test::In(all.collect())),
-            "notin" => one(label, Test::NotIn(all.collect())),
+            "in" => one(label, LabelOperator::In(all.collect())),
+            "notin" => one(label, LabelOperator::NotIn(all.collect())),
             _ => None,
         };
     }
     if let Some((label, wanted)) = text.split_once("!=") {
-        return one(label, Test::NotIn(value(wanted)));
+        return one(label, LabelOperator::NotIn(value(wanted)));
     }
     if let Some((label, wanted)) = text.split_once('=') {
-        return one(label, Test::In(value(wanted.trim_start_matches('='))));
+        return one(
+            label,
+            LabelOperator::In(value(wanted.trim_start_matches('='))),
+        );
     }
     match text.strip_prefix('!') {
-        Some(label) => one(label, Test::Exists(false)),
-        None => one(text, Test::Exists(true)),
+        Some(label) => one(label, LabelOperator::Exists(false)),
+        None => one(text, LabelOperator::Exists(true)),
     }
 }
 
@@ -85,10 +88,12 @@ impl std::fmt::Display for Selector {
         for (number, Requirement { label, test }) in self.0.iter().enumerate() {
             let separator = if number == 0 { "" } else { "," };
             match test {
-                Test::Exists(true) => write!(f, "{separator}{label}")?,
-                Test::Exists(false) => write!(f, "{separator}!{label}")?,
-                Test::In(values) => write!(f, "{separator}{label} in ({})", values.join(","))?,
-                Test::NotIn(values) => {
+                LabelOperator::Exists(true) => write!(f, "{separator}{label}")?,
+                LabelOperator::Exists(false) => write!(f, "{separator}!{label}")?,
+                LabelOperator::In(values) => {
+                    write!(f, "{separator}{label} in ({})", values.join(","))?
+                }
+                LabelOperator::NotIn(values) => {
                     write!(f, "{separator}{label} notin ({})", values.join(","))?;
                 }
             }
@@ -107,9 +112,9 @@ impl Selector {
                 label.is_some_and(|label| values.iter().any(|value| label == value.as_str()))
             };
             match &one.test {
-                Test::Exists(exists) => label.is_some() == *exists,
-                Test::In(values) => is_one_of(values),
-                Test::NotIn(values) => !is_one_of(values),
+                LabelOperator::Exists(exists) => label.is_some() == *exists,
+                LabelOperator::In(values) => is_one_of(values),
+                LabelOperator::NotIn(values) => !is_one_of(values),
             }
         })
     }
@@ -121,7 +126,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn objects_are_selected_as_kubectl_selects_them() {
+    fn matches_labels_like_kubectl() {
         let object = json!({"metadata": {"labels": {"app": "web", "tier": "front"}}});
         for (selector, is_selected) in [
             ("app=web", true),

@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use serde::Deserialize;
 
 /// Returns an object's protobuf message, or `None` if the value is encrypted or JSON.
-pub(crate) fn object(value: &[u8]) -> Option<&[u8]> {
+pub(crate) fn protobuf_message(value: &[u8]) -> Option<&[u8]> {
     first_field(value.strip_prefix(PROTOBUF)?, 2)
 }
 
@@ -51,7 +51,7 @@ pub fn created_at(value: &[u8]) -> Option<Timestamp> {
     if value.starts_with(b"{") {
         return json_metadata(value)?.creation_timestamp;
     }
-    time(first_field(first_field(object(value)?, 1)?, 8)?)
+    time(first_field(first_field(protobuf_message(value)?, 1)?, 8)?)
 }
 
 /// Returns the latest time in `managedFields`, or `None` if the value is encrypted.
@@ -61,7 +61,7 @@ pub fn written_at(value: &[u8]) -> Option<Timestamp> {
         let managers = json_metadata(value)?.managed_fields;
         return managers.iter().filter_map(|manager| manager.time).max();
     }
-    let managers = fields(first_field(object(value)?, 1)?, 17);
+    let managers = fields(first_field(protobuf_message(value)?, 1)?, 17);
     managers
         .filter_map(|manager| time(first_field(manager, 4)?))
         .max()
@@ -74,7 +74,7 @@ pub fn written_by(value: &[u8]) -> Option<String> {
         let managers = json_metadata(value)?.managed_fields.into_iter();
         return managers.max_by_key(|manager| manager.time)?.manager;
     }
-    let managers = fields(first_field(object(value)?, 1)?, 17);
+    let managers = fields(first_field(protobuf_message(value)?, 1)?, 17);
     let last = managers.max_by_key(|manager| first_field(manager, 4).and_then(time));
     text(first_field(last?, 1)?)
 }
@@ -86,19 +86,19 @@ pub fn is_terminating(value: &[u8]) -> bool {
         let metadata = json_metadata(value);
         return metadata.is_some_and(|metadata| metadata.deletion_timestamp.is_some());
     }
-    let metadata = object(value).and_then(|object| first_field(object, 1));
+    let metadata = protobuf_message(value).and_then(|object| first_field(object, 1));
     metadata.is_some_and(|metadata| first_field(metadata, 9).is_some())
 }
 
 #[must_use]
-pub fn uid_of(value: &[u8]) -> Option<String> {
-    let metadata = first_field(object(value)?, 1)?;
+pub fn object_uid(value: &[u8]) -> Option<String> {
+    let metadata = first_field(protobuf_message(value)?, 1)?;
     text(first_field(metadata, 5)?).filter(|uid| !uid.is_empty())
 }
 
 #[must_use]
 pub fn node_addresses(value: &[u8]) -> Vec<String> {
-    let status = object(value).and_then(|node| first_field(node, 3));
+    let status = protobuf_message(value).and_then(|node| first_field(node, 3));
     let addresses = fields(status.unwrap_or_default(), 5);
     addresses
         .filter_map(|address| text(first_field(address, 2)?))
@@ -108,15 +108,15 @@ pub fn node_addresses(value: &[u8]) -> Vec<String> {
 /// Returns the driver and handle of a CSI `PersistentVolume`.
 #[must_use]
 pub fn volume_handle(value: &[u8]) -> Option<String> {
-    let spec = first_field(object(value)?, 2)?;
+    let spec = first_field(protobuf_message(value)?, 2)?;
     let csi = first_field(first_field(spec, 2)?, 22)?;
     let (driver, handle) = (first_field(csi, 1)?, first_field(csi, 2)?);
     Some(format!("{} {}", text(driver)?, text(handle)?))
 }
 
 /// Returns the node and volume of a `VolumeAttachment`.
-pub(crate) fn attached(value: &[u8]) -> Option<(String, Option<String>)> {
-    let spec = first_field(object(value)?, 2)?;
+pub(crate) fn attachment_target(value: &[u8]) -> Option<(String, Option<String>)> {
+    let spec = first_field(protobuf_message(value)?, 2)?;
     let node = text(first_field(spec, 3)?)?;
     let volume = first_field(spec, 2).and_then(|source| text(first_field(source, 1)?));
     Some((node, volume))
@@ -152,9 +152,9 @@ mod tests {
     }
 
     #[test]
-    fn objects_say_their_uid_addresses_and_volumes() {
+    fn reads_uid_addresses_and_volumes() {
         let namespace = field(1, &[field(1, b"kube-system"), field(5, b"uid-1")].concat());
-        assert_eq!(uid_of(&stored(&namespace)).unwrap(), "uid-1");
+        assert_eq!(object_uid(&stored(&namespace)).unwrap(), "uid-1");
         let address =
             |address: &[u8]| field(5, &[field(1, b"InternalIP"), field(2, address)].concat());
         let status = [address(b"10.0.0.1"), address(b"10.0.0.2")].concat();
@@ -173,7 +173,7 @@ mod tests {
         ];
         let attachment = stored(&field(2, &spec.concat()));
         let expected = Some(("node2".to_string(), Some("pvc-1".to_string())));
-        assert_eq!(attached(&attachment), expected);
+        assert_eq!(attachment_target(&attachment), expected);
         for other in [
             &b"k8s:enc:aescbc:v1:key:\x01"[..],
             b"{}",
@@ -181,15 +181,19 @@ mod tests {
             b"",
         ] {
             assert_eq!(
-                (uid_of(other), volume_handle(other), node_addresses(other)),
+                (
+                    object_uid(other),
+                    volume_handle(other),
+                    node_addresses(other)
+                ),
                 (None, None, Vec::new())
             );
-            assert_eq!(attached(other), None);
+            assert_eq!(attachment_target(other), None);
         }
     }
 
     #[test]
-    fn the_last_writer_of_an_object_is_known_in_both_encodings() {
+    fn reads_last_manager_from_protobuf_and_json() {
         let manager =
             |name: &[u8], second| field(17, &[field(1, name), field(4, &[8, second])].concat());
         let metadata = [manager(b"kubelet", 9), manager(b"kubectl", 7)].concat();

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Deserializer};
 
 /// Deserializes null, such as a key without a value, as the default.
-pub fn or_default<'de, D, T>(deserializer: D) -> Result<T, D::Error>
+pub fn null_as_default<'de, D, T>(deserializer: D) -> Result<T, D::Error>
 where
     D: Deserializer<'de>,
     T: Default + Deserialize<'de>,

@@ -19,7 +19,7 @@ use commands::{
     export, hold_on_node, manifests, move_resources, operator, request_backup, runbook, sidecar,
     sidecar_credential, status, support_bundle, volume_server,
 };
-use host::memory::{self, OutOfMemory, Weight};
+use host::memory::{self, MemoryClass, OutOfMemory};
 use host::sandbox;
 use rustix::process::{Resource, getrlimit, setrlimit};
 use std::process::ExitCode;
@@ -110,7 +110,7 @@ enum Command {
 impl Command {
     /// Returns how much memory the command needs when it runs next to a server. `None` for servers,
     /// and for commands that do not work on a node's backups.
-    fn weight(&self) -> Option<Weight> {
+    fn memory_weight(&self) -> Option<MemoryClass> {
         match self {
             Command::BackupServer(_) => None,
             #[cfg(feature = "kubernetes")]
@@ -120,14 +120,14 @@ impl Command {
             | Command::List(_)
             | Command::Logbook(_)
             | Command::SendBackup(_)
-            | Command::Space(_) => Some(Weight::Light),
-            _ => self.is_for_a_node().then_some(Weight::Heavy),
+            | Command::Space(_) => Some(MemoryClass::Light),
+            _ => self.is_node_local().then_some(MemoryClass::Heavy),
         }
     }
 
     /// Returns whether the command works on a node's files and never starts another program. Other
     /// commands may start one, such as a kubeconfig's credential plugin.
-    fn is_for_a_node(&self) -> bool {
+    fn is_node_local(&self) -> bool {
         match self {
             Command::Backup(_)
             | Command::BackupServer(_)
@@ -180,7 +180,7 @@ impl Command {
     long_version = VERSION.as_str(),
     after_help = "Exit codes: 0 success, 1 failure or problems found, 2 usage error."
 )]
-struct Plugin {
+struct PluginCli {
     #[command(subcommand)]
     command: PluginCommand,
 }
@@ -230,30 +230,32 @@ fn is_plugin() -> bool {
 fn main() -> ExitCode {
     #[cfg(feature = "kubernetes")]
     if is_plugin() {
-        return ended(match help::parse::<Plugin>(help::PLUGIN_GROUPS).command {
-            PluginCommand::Diff(args) => commands::objects::in_cluster::diff(*args),
-            PluginCommand::Status(args) => status::run(args),
-            PluginCommand::List(args) => status::list(args),
-            PluginCommand::Backup(args) => request_backup::run(args),
-            PluginCommand::Export(args) => export::run(args),
-            PluginCommand::Gather(args) => support_bundle::run(args),
-            PluginCommand::Get(args) => commands::objects::in_cluster::get(*args),
-            PluginCommand::Hold(args) => hold_on_node::run(args),
-            PluginCommand::Log(args) => commands::objects::in_cluster::log(*args),
-            PluginCommand::MoveResources(args) => move_resources::run(args),
-            PluginCommand::PutBack(args) => commands::restore_objects::run(*args),
-            PluginCommand::Runbook(args) => runbook::run(args),
-            PluginCommand::Space(args) => space::in_cluster::run(*args),
-            PluginCommand::Top(args) => commands::objects::in_cluster::top(*args),
-            PluginCommand::UpgradeCheck(args) => {
-                commands::objects::in_cluster::upgrade_check(*args)
-            }
-            PluginCommand::Version => print_version(&Plugin::command()),
-        });
+        return to_exit_code(
+            match help::parse::<PluginCli>(help::PLUGIN_GROUPS).command {
+                PluginCommand::Diff(args) => commands::objects::in_cluster::diff(*args),
+                PluginCommand::Status(args) => status::run(args),
+                PluginCommand::List(args) => status::list(args),
+                PluginCommand::Backup(args) => request_backup::run(args),
+                PluginCommand::Export(args) => export::run(args),
+                PluginCommand::Gather(args) => support_bundle::run(args),
+                PluginCommand::Get(args) => commands::objects::in_cluster::get(*args),
+                PluginCommand::Hold(args) => hold_on_node::run(args),
+                PluginCommand::Log(args) => commands::objects::in_cluster::log(*args),
+                PluginCommand::MoveResources(args) => move_resources::run(args),
+                PluginCommand::PutBack(args) => commands::restore_objects::run(*args),
+                PluginCommand::Runbook(args) => runbook::run(args),
+                PluginCommand::Space(args) => space::in_cluster::run(*args),
+                PluginCommand::Top(args) => commands::objects::in_cluster::top(*args),
+                PluginCommand::UpgradeCheck(args) => {
+                    commands::objects::in_cluster::upgrade_check(*args)
+                }
+                PluginCommand::Version => print_version(&PluginCli::command()),
+            },
+        );
     }
     let command = help::parse::<Cli>(help::GROUPS).command;
-    if command.is_for_a_node()
-        && let Err(problem) = sandbox::enter()
+    if command.is_node_local()
+        && let Err(problem) = sandbox::install_seccomp_filter()
     {
         output::error(&format!(
             "cannot install the seccomp filter: {problem}; continuing without it"
@@ -261,17 +263,17 @@ fn main() -> ExitCode {
     }
     raise_open_files_limit();
     let enter = |weight| {
-        memory::enter(
+        memory::install_guard(
             weight,
             |progress| output::note(&progress.to_string()),
             abort,
         )
     };
-    let _turn = match command.weight().map(enter).transpose() {
+    let _turn = match command.memory_weight().map(enter).transpose() {
         Ok(turn) => turn,
-        Err(error) => return ended(Err(error.into())),
+        Err(error) => return to_exit_code(Err(error.into())),
     };
-    ended(match command {
+    to_exit_code(match command {
         Command::BackupServer(args) => backup_server::run(*args),
         Command::Backup(args) | Command::ClusterBackup(args) => backup::run(args),
         Command::ClusterRestore(args) => cluster_restore::run(args),
@@ -321,12 +323,12 @@ fn main() -> ExitCode {
 
 fn abort(error: OutOfMemory) -> ! {
     output::error(&error.to_string());
-    std::process::exit(exit_code::FAILED.into())
+    std::process::exit(exit_code::FAILURE.into())
 }
 
 fn print_version(command: &clap::Command) -> anyhow::Result<u8> {
     output::print(&command.render_long_version());
-    Ok(exit_code::DONE)
+    Ok(exit_code::SUCCESS)
 }
 
 /// Raises the soft limit on open files. A reader keeps every change log segment open so that a
@@ -338,12 +340,12 @@ fn raise_open_files_limit() {
     let _ = setrlimit(Resource::Nofile, limit);
 }
 
-fn ended(result: anyhow::Result<u8>) -> ExitCode {
+fn to_exit_code(result: anyhow::Result<u8>) -> ExitCode {
     match result {
         Ok(code) => ExitCode::from(code),
         Err(error) => {
             output::error(&output::with_causes(&error));
-            ExitCode::from(exit_code::FAILED)
+            ExitCode::from(exit_code::FAILURE)
         }
     }
 }

@@ -3,19 +3,19 @@
 use age::secrecy::ExposeSecret;
 use age::x25519;
 use age::{Decryptor, Encryptor, Identity, Recipient, pq};
-use disk::regular_file::{LocalFile, read_small, text_of};
+use disk::regular_file::{RegularFile, decode_text, read_small};
 use std::io::{self, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
 use text::shell::ShellCommand;
 
 /// Limits the memory that a zstd frame can demand (8 MiB).
 const MAX_WINDOW_LOG: u32 = 23;
-const LEVEL: i32 = 3;
+const COMPRESSION_LEVEL: i32 = 3;
 const MAX_KEY_FILE_BYTES: u64 = 1 << 20;
 
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub enum KeyError {
+pub enum EncryptionKeyError {
     #[error("cannot read {path}: {source}")]
     Read { path: PathBuf, source: io::Error },
     #[error(
@@ -61,13 +61,13 @@ pub struct Recipients {
 pub struct Identities(Vec<Box<dyn Identity + Send + Sync>>);
 
 /// Returns the lines of a key file with their numbers, skipping blank lines and comments.
-fn lines_of(path: &Path) -> Result<Vec<(usize, String)>, KeyError> {
-    let read_error = |source| KeyError::Read {
+fn read_key_lines(path: &Path) -> Result<Vec<(usize, String)>, EncryptionKeyError> {
+    let read_error = |source| EncryptionKeyError::Read {
         path: path.into(),
         source,
     };
     // Keys are commonly passed through a named pipe.
-    let bytes = match LocalFile::open(path) {
+    let bytes = match RegularFile::open(path) {
         Ok(_) => read_small(path, MAX_KEY_FILE_BYTES),
         Err(_) => std::fs::File::open(path).and_then(|file| {
             let mut bytes = Vec::new();
@@ -75,7 +75,7 @@ fn lines_of(path: &Path) -> Result<Vec<(usize, String)>, KeyError> {
             Ok(bytes)
         }),
     };
-    let text = text_of(bytes.map_err(read_error)?);
+    let text = decode_text(bytes.map_err(read_error)?);
     let lines = text.trim_start_matches('\u{feff}').lines().zip(1..);
     let keys = lines.filter_map(|(line, number)| {
         let line = line.trim();
@@ -84,24 +84,24 @@ fn lines_of(path: &Path) -> Result<Vec<(usize, String)>, KeyError> {
     Ok(keys.collect())
 }
 
-fn not_a_key(text: &str, path: PathBuf, line: usize) -> KeyError {
+fn invalid_key_error(text: &str, path: PathBuf, line: usize) -> EncryptionKeyError {
     if ["age-encryption.org/", "-----BEGIN AGE ENCRYPTED"]
         .iter()
         .any(|start| text.starts_with(start))
     {
-        return KeyError::Locked { path };
+        return EncryptionKeyError::Locked { path };
     }
     let kinds = ["ssh-", "ecdsa-", "sk-", "-----BEGIN OPENSSH"];
     match kinds.iter().any(|kind| text.starts_with(kind)) {
-        true => KeyError::Ssh { path, line },
-        false => KeyError::NotAKey { path, line },
+        true => EncryptionKeyError::Ssh { path, line },
+        false => EncryptionKeyError::NotAKey { path, line },
     }
 }
 
 impl Recipients {
     /// Reads a file with one public key per line.
-    pub fn read(path: &Path) -> Result<Self, KeyError> {
-        let lines = lines_of(path)?;
+    pub fn read(path: &Path) -> Result<Self, EncryptionKeyError> {
+        let lines = read_key_lines(path)?;
         // Also accept several keys on one line.
         let keys = lines.iter().flat_map(|(line, text)| {
             let keys = text.split_whitespace();
@@ -115,13 +115,13 @@ impl Recipients {
     pub fn parse(
         lines: impl IntoIterator<Item = (usize, String)>,
         path: &Path,
-    ) -> Result<Self, KeyError> {
+    ) -> Result<Self, EncryptionKeyError> {
         let mut keys = Vec::new();
         let mut texts = Vec::new();
         for (line, text) in lines {
             let path = path.to_path_buf();
             if text.to_ascii_uppercase().starts_with("AGE-SECRET-KEY-") {
-                return Err(KeyError::Private { path, line });
+                return Err(EncryptionKeyError::Private { path, line });
             }
             let classic = text.parse::<x25519::Recipient>();
             let classic = classic.map(|key| Box::new(key) as Box<dyn Recipient + Send>);
@@ -129,11 +129,11 @@ impl Recipients {
                 let key = text.parse::<pq::Recipient>();
                 key.map(|key| Box::new(key) as Box<dyn Recipient + Send>)
             });
-            keys.push(key.map_err(|_| not_a_key(&text, path, line))?);
+            keys.push(key.map_err(|_| invalid_key_error(&text, path, line))?);
             texts.push(text);
         }
         if keys.is_empty() {
-            return Err(KeyError::NoRecipient { path: path.into() });
+            return Err(EncryptionKeyError::NoRecipient { path: path.into() });
         }
         texts.sort();
         let fingerprint = blake3::hash(texts.join("\n").as_bytes()).to_hex();
@@ -142,10 +142,12 @@ impl Recipients {
             fingerprint: fingerprint.to_string(),
         };
         // Classic and post-quantum keys cannot be mixed. Fail here, not at the first upload.
-        recipients.encryptor().map_err(|error| KeyError::Mixed {
-            path: path.into(),
-            problem: error.to_string(),
-        })?;
+        recipients
+            .encryptor()
+            .map_err(|error| EncryptionKeyError::Mixed {
+                path: path.into(),
+                problem: error.to_string(),
+            })?;
         Ok(recipients)
     }
 
@@ -161,9 +163,9 @@ impl Recipients {
 
 impl Identities {
     /// Reads a file with one private key per line.
-    pub fn read(path: &Path) -> Result<Self, KeyError> {
+    pub fn read(path: &Path) -> Result<Self, EncryptionKeyError> {
         let mut identities = Vec::new();
-        for (line, text) in lines_of(path)? {
+        for (line, text) in read_key_lines(path)? {
             let classic = text.parse::<x25519::Identity>();
             let classic = classic.map(|key| Box::new(key) as Box<dyn Identity + Send + Sync>);
             let key = classic.or_else(|_| {
@@ -172,28 +174,28 @@ impl Identities {
             });
             let path = path.to_path_buf();
             let wrong = |_| match text.starts_with("age1") {
-                true => KeyError::Public { path, line },
-                false => not_a_key(&text, path, line),
+                true => EncryptionKeyError::Public { path, line },
+                false => invalid_key_error(&text, path, line),
             };
             identities.push(key.map_err(wrong)?);
         }
         if identities.is_empty() {
-            return Err(KeyError::NoIdentity { path: path.into() });
+            return Err(EncryptionKeyError::NoIdentity { path: path.into() });
         }
         Ok(Identities(identities))
     }
 }
 
 /// Returns the public keys for the private keys in a file.
-pub fn public_keys(path: &Path) -> Result<Vec<String>, KeyError> {
-    let keys = lines_of(path)?.into_iter().map(|(line, text)| {
+pub fn public_keys(path: &Path) -> Result<Vec<String>, EncryptionKeyError> {
+    let keys = read_key_lines(path)?.into_iter().map(|(line, text)| {
         let classic = text.parse::<x25519::Identity>();
         let classic = classic.map(|key| key.to_public().to_string());
         let key = classic.or_else(|_| {
             let key = text.parse::<pq::Identity>();
             key.map(|key| key.to_public().to_string())
         });
-        key.map_err(|_| not_a_key(&text, path.into(), line))
+        key.map_err(|_| invalid_key_error(&text, path.into(), line))
     });
     keys.collect()
 }
@@ -201,7 +203,7 @@ pub fn public_keys(path: &Path) -> Result<Vec<String>, KeyError> {
 /// Generates a private key and its public key. The key is post-quantum, so that a backup stolen
 /// today cannot be decrypted later.
 #[must_use]
-pub fn new_key() -> (String, String) {
+pub fn generate_key_pair() -> (String, String) {
     let key = pq::Identity::generate();
     let private = key.to_string().expose_secret().to_string();
     (private, key.to_public().to_string())
@@ -213,14 +215,14 @@ enum Output {
 }
 
 /// Compresses and optionally encrypts the content of a new object.
-pub(crate) struct Sealing {
+pub(crate) struct ObjectEncoder {
     output: Output,
     zstd: zstd::bulk::Compressor<'static>,
     /// The compressed size so far.
     pub(crate) packed_bytes: usize,
 }
 
-impl Sealing {
+impl ObjectEncoder {
     pub(crate) fn new(recipients: Option<&Recipients>) -> io::Result<Self> {
         let output = match recipients {
             None => Output::Plain(Vec::new()),
@@ -229,9 +231,9 @@ impl Sealing {
                 Output::Encrypted(encryptor.wrap_output(Vec::new())?)
             }
         };
-        let mut zstd = zstd::bulk::Compressor::new(LEVEL)?;
+        let mut zstd = zstd::bulk::Compressor::new(COMPRESSION_LEVEL)?;
         zstd.set_parameter(zstd::zstd_safe::CParameter::ChecksumFlag(true))?;
-        Ok(Sealing {
+        Ok(ObjectEncoder {
             output,
             zstd,
             packed_bytes: 0,
@@ -258,7 +260,7 @@ impl Sealing {
 
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub enum OpenError {
+pub enum OffsiteDecodeError {
     #[error("the object is encrypted; a private key is required")]
     NoKey,
     #[error(
@@ -270,16 +272,16 @@ pub enum OpenError {
 }
 
 /// Returns a reader that decrypts and decompresses an object.
-pub(crate) fn open<'b>(
+pub(crate) fn decode_object<'b>(
     object: &'b [u8],
     is_encrypted: bool,
     identities: Option<&Identities>,
-) -> Result<impl Read + use<'b>, OpenError> {
+) -> Result<impl Read + use<'b>, OffsiteDecodeError> {
     let packed: Box<dyn Read + 'b> = if is_encrypted {
-        let Identities(identities) = identities.ok_or(OpenError::NoKey)?;
+        let Identities(identities) = identities.ok_or(OffsiteDecodeError::NoKey)?;
         let damaged = |error: age::DecryptError| match error {
-            age::DecryptError::NoMatchingKeys => OpenError::OtherKey,
-            error => OpenError::Damaged(error.to_string()),
+            age::DecryptError::NoMatchingKeys => OffsiteDecodeError::OtherKey,
+            error => OffsiteDecodeError::Damaged(error.to_string()),
         };
         let decryptor = Decryptor::new_buffered(object).map_err(damaged)?;
         let keys = identities.iter().map(|key| &**key as &dyn Identity);
@@ -287,7 +289,7 @@ pub(crate) fn open<'b>(
     } else {
         Box::new(object)
     };
-    let damaged = |error: io::Error| OpenError::Damaged(error.to_string());
+    let damaged = |error: io::Error| OffsiteDecodeError::Damaged(error.to_string());
     let mut frames =
         zstd::stream::read::Decoder::with_buffer(BufReader::new(packed)).map_err(damaged)?;
     frames.window_log_max(MAX_WINDOW_LOG).map_err(damaged)?;
@@ -305,12 +307,12 @@ mod tests {
     }
 
     fn pair() -> (String, String) {
-        let (private, public) = new_key();
+        let (private, public) = generate_key_pair();
         (public, private)
     }
 
     fn sealed(recipients: Option<&Recipients>) -> Vec<u8> {
-        let mut sealing = Sealing::new(recipients).unwrap();
+        let mut sealing = ObjectEncoder::new(recipients).unwrap();
         for part in [[7; 70_000], [8; 70_000]] {
             sealing.add(&part).unwrap();
         }
@@ -319,7 +321,8 @@ mod tests {
 
     fn opened(object: &[u8], encrypted: bool, key: Option<&Identities>) -> Result<Vec<u8>, String> {
         let mut bytes = Vec::new();
-        let mut content = open(object, encrypted, key).map_err(|error| error.to_string())?;
+        let mut content =
+            decode_object(object, encrypted, key).map_err(|error| error.to_string())?;
         content
             .read_to_end(&mut bytes)
             .map_err(|error| error.to_string())?;
@@ -327,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_opens_with_each_of_its_keys_and_with_no_other() {
+    fn only_recipients_can_decrypt() {
         let pairs = [pair(), pair(), pair()];
         let public = file(format!(
             "# both\r\n{}\r\n\r\n {} \r\n",
@@ -360,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn a_private_key_is_refused_where_a_public_one_belongs() {
+    fn wrong_kind_of_key_is_rejected() {
         let (public, private) = pair();
         let refused = |text: String| {
             Recipients::read(file(text).path())
@@ -386,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_of_keys_is_read_as_people_save_it() {
+    fn key_file_may_have_bom_or_utf16() {
         let (public, _) = pair();
         let utf16: Vec<u8> = format!("\u{feff}{public}\r\n")
             .encode_utf16()

@@ -1,10 +1,10 @@
 //! Records in the store that a user has decrypted a backup of a cluster. Nodes check for this
 //! marker, because a lost private key otherwise goes unnoticed until it is needed.
 
-use crate::catalog::filter::Whose;
-use crate::download::backup::{Copy, copies, manifest};
+use crate::catalog::filter::OffsiteFilter;
+use crate::download::backup::{OffsiteBackup, list_backups, load_manifest};
 use crate::encryption::Identities;
-use crate::format::{ROOT, time_text};
+use crate::format::{ROOT, format_key_time};
 use crate::store::{Store, StoreError};
 use jiff::Timestamp;
 
@@ -15,23 +15,23 @@ fn dir(cluster: u64) -> String {
 /// Returns the newest backup of a cluster if it needs another key. The marker must vouch for the
 /// current key, and an old key still decrypts older backups.
 #[must_use]
-pub fn not_opened(
+pub fn newest_if_undecryptable(
     store: &dyn Store,
     cluster: u64,
     identities: Option<&Identities>,
-) -> Option<Copy> {
+) -> Option<OffsiteBackup> {
     let (node, cluster) = (None, Some(cluster));
-    let newest = copies(store, &Whose { node, cluster })
+    let newest = list_backups(store, &OffsiteFilter { node, cluster })
         .ok()?
         .into_iter()
         .next()?;
-    let read = manifest(store, &newest.key, identities, None);
+    let read = load_manifest(store, &newest.key, identities, None);
     read.is_err_and(|error| error.needs_other_key())
         .then_some(newest)
 }
 
-pub fn note(store: &dyn Store, cluster: u64, now: Timestamp) -> Result<(), StoreError> {
-    let name = format!("{}/{}", dir(cluster), time_text(now));
+pub fn write_marker(store: &dyn Store, cluster: u64, now: Timestamp) -> Result<(), StoreError> {
+    let name = format!("{}/{}", dir(cluster), format_key_time(now));
     store.put(
         &name,
         "an off-site backup was successfully decrypted at the time shown in this object's name\n"
@@ -41,11 +41,11 @@ pub fn note(store: &dyn Store, cluster: u64, now: Timestamp) -> Result<(), Store
 }
 
 /// Returns the time of the newest marker.
-pub fn last(store: &dyn Store, cluster: u64) -> Result<Option<Timestamp>, StoreError> {
+pub fn last_decrypted_at(store: &dyn Store, cluster: u64) -> Result<Option<Timestamp>, StoreError> {
     let found = store.list(&dir(cluster))?.into_iter();
     let times = found.filter_map(|found| {
         let (_, time) = found.name.rsplit_once('/')?;
-        crate::format::time_of(time)
+        crate::format::parse_key_time(time)
     });
     Ok(times.max())
 }

@@ -29,4 +29,4 @@ pub mod upload;
 pub mod upload_error;
 mod upload_state;
 
-pub use upload_state::LastCopy;
+pub use upload_state::LastUpload;

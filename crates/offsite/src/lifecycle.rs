@@ -1,9 +1,9 @@
 //! Generates lifecycle rules with which a bucket deletes old backups. A rule counts days from an
 //! object's upload and knows nothing of the backups that reference it. Performs no I/O.
 
-use crate::format::{Class, Keep, ROOT};
-use crate::rule_name::own_name;
-use crate::store::{Expiration, Protocol, StoreUrl};
+use crate::format::{OffsiteRetention, ROOT, RetentionClass};
+use crate::rule_name::rule_name_for;
+use crate::store::{BucketProtocol, LifecycleExpiration, StoreUrl};
 use ::object_store::path::Path;
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -13,12 +13,12 @@ use text::shell::ShellCommand;
 
 const DAY: SignedDuration = SignedDuration::from_hours(24);
 /// Time to download the newest backups of a lost cluster, which the rules delete like any others.
-const FOR_PEOPLE_DAYS: i64 = 32;
+const MIN_EXPIRATION_DAYS: i64 = 32;
 /// How long an overwritten or deleted version remains recoverable.
-const VERSIONS_DAYS: i64 = 32;
+const NONCURRENT_VERSION_DAYS: i64 = 32;
 
 #[derive(Debug, Clone, PartialEq)]
-pub struct Lifecycle {
+pub struct LifecycleRules {
     /// The rules in the provider's format.
     pub rules: Value,
     /// The command that applies the rules from the file `lifecycle.json`.
@@ -28,33 +28,33 @@ pub struct Lifecycle {
 /// Returns the age in days at which objects of a class may be deleted, or `None` if the class has
 /// no objects.
 #[must_use]
-pub fn days(keep: Keep, class: Class) -> Option<i64> {
+pub fn expiration_days(keep: OffsiteRetention, class: RetentionClass) -> Option<i64> {
     // Allow a day for a restore in progress.
-    let needed = keep.needed(class)? + DAY;
+    let needed = keep.max_object_age(class)? + DAY;
     let days = (needed.as_secs() + DAY.as_secs() - 1) / DAY.as_secs();
-    Some(days.max(FOR_PEOPLE_DAYS))
+    Some(days.max(MIN_EXPIRATION_DAYS))
 }
 
 /// Infers a rule's age limit from the expiry of a new object. S3 rounds up to the next midnight.
-pub(crate) fn days_of_rule(removed_at: Timestamp, now: Timestamp) -> i64 {
+pub(crate) fn infer_rule_days(removed_at: Timestamp, now: Timestamp) -> i64 {
     removed_at.duration_since(now).as_secs() / DAY.as_secs()
 }
 
 /// A lifecycle rule that deletes the backups of a class before their retention ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct EarlyRule {
-    class: Class,
+pub struct PrematureExpiryRule {
+    class: RetentionClass,
     days: i64,
     /// Whether etcd-lifeboat generated the rule. If so, only uploads of this class reveal it.
     is_printed: bool,
 }
 
-impl fmt::Display for EarlyRule {
+impl fmt::Display for PrematureExpiryRule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let next = match self.class {
-            Class::Day if self.is_printed => "next daily backup is uploaded",
-            Class::Week if self.is_printed => "next weekly backup is uploaded",
-            Class::Month if self.is_printed => "next monthly backup is uploaded",
+            RetentionClass::Day if self.is_printed => "next daily backup is uploaded",
+            RetentionClass::Week if self.is_printed => "next weekly backup is uploaded",
+            RetentionClass::Month if self.is_printed => "next monthly backup is uploaded",
             _ => "next upload",
         };
         write!(
@@ -68,18 +68,18 @@ impl fmt::Display for EarlyRule {
     }
 }
 
-impl EarlyRule {
+impl PrematureExpiryRule {
     /// Updates the known rule with the `expiration` of a newly uploaded manifest. A bucket-wide
     /// rule can be long enough for this backup but too short for the monthly one.
-    pub(crate) fn after_copy(
+    pub(crate) fn after_upload(
         known: Option<Self>,
-        expiration: Option<Expiration>,
-        (class, keep): (Class, Keep),
+        expiration: Option<LifecycleExpiration>,
+        (class, keep): (RetentionClass, OffsiteRetention),
         now: Timestamp,
     ) -> Option<Self> {
-        let Expiration { at, is_printed } = expiration?;
-        let days = days_of_rule(at, now);
-        let found = EarlyRule {
+        let LifecycleExpiration { at, is_printed } = expiration?;
+        let days = infer_rule_days(at, now);
+        let found = PrematureExpiryRule {
             class,
             days,
             is_printed,
@@ -90,7 +90,7 @@ impl EarlyRule {
                 && (known.is_printed || !is_printed && known.days.abs_diff(days) <= 1)
         };
         let is_early = |rule: &Self| {
-            let stay = keep.packs_stay(rule.class);
+            let stay = keep.pack_retention(rule.class);
             stay.is_some_and(|stay| rule.days < stay.as_secs() / DAY.as_secs())
         };
         // The rule for the longer class stays relevant for longer.
@@ -101,7 +101,7 @@ impl EarlyRule {
 
 /// Returns the rules for a retention policy, or `None` for a directory.
 #[must_use]
-pub fn lifecycle(place: &StoreUrl, keep: Keep) -> Option<Lifecycle> {
+pub fn generate_rules(place: &StoreUrl, keep: OffsiteRetention) -> Option<LifecycleRules> {
     let StoreUrl::Bucket {
         protocol,
         bucket,
@@ -110,22 +110,26 @@ pub fn lifecycle(place: &StoreUrl, keep: Keep) -> Option<Lifecycle> {
     else {
         return None;
     };
-    let all = Class::ALL.into_iter().filter_map(|class| {
+    let all = RetentionClass::ALL.into_iter().filter_map(|class| {
         let objects = Path::from(format!("{prefix}/{ROOT}/{}", class.letter()));
-        Some((class.letter(), format!("{objects}/"), days(keep, class)?))
+        Some((
+            class.letter(),
+            format!("{objects}/"),
+            expiration_days(keep, class)?,
+        ))
     });
 
-    let rule = own_name(bucket, prefix);
+    let rule = rule_name_for(bucket, prefix);
     Some(match protocol {
         // MinIO and Ceph follow
         // https://docs.aws.amazon.com/AmazonS3/latest/API/API_LifecycleRule.html
-        Protocol::S3 => Lifecycle {
+        BucketProtocol::S3 => LifecycleRules {
             rules: json!({"Rules": all.map(|(class, objects, days)| json!({
                 "ID": format!("{rule}-{class}"),
                 "Status": "Enabled",
                 "Filter": {"Prefix": objects},
                 "Expiration": {"Days": days},
-                "NoncurrentVersionExpiration": {"NoncurrentDays": VERSIONS_DAYS},
+                "NoncurrentVersionExpiration": {"NoncurrentDays": NONCURRENT_VERSION_DAYS},
             })).collect::<Vec<_>>()}),
             command: ShellCommand::new("aws s3api put-bucket-lifecycle-configuration")
                 .option("--bucket", bucket)
@@ -133,7 +137,7 @@ pub fn lifecycle(place: &StoreUrl, keep: Keep) -> Option<Lifecycle> {
                 .into(),
         },
         // https://learn.microsoft.com/azure/storage/blobs/lifecycle-management-policy-structure
-        Protocol::Azure => Lifecycle {
+        BucketProtocol::Azure => LifecycleRules {
             rules: json!({"rules": all.map(|(class, objects, days)| json!({
                 "name": format!("{rule}-{class}"),
                 "enabled": true,
@@ -149,7 +153,7 @@ pub fn lifecycle(place: &StoreUrl, keep: Keep) -> Option<Lifecycle> {
             command: "az storage account management-policy create --account-name ACCOUNT --resource-group GROUP --policy @lifecycle.json".into(),
         },
         // https://cloud.google.com/storage/docs/lifecycle-configurations
-        Protocol::Google => Lifecycle {
+        BucketProtocol::Google => LifecycleRules {
             rules: json!({"lifecycle": {"rule": all.map(|(_, objects, days)| json!({
                 "action": {"type": "Delete"},
                 "condition": {"age": days, "matchesPrefix": [objects]},
@@ -168,11 +172,13 @@ mod tests {
 
     fn rules(place: &str) -> Value {
         let place = place.parse().unwrap();
-        lifecycle(&place, Keep::default()).unwrap().rules
+        generate_rules(&place, OffsiteRetention::default())
+            .unwrap()
+            .rules
     }
 
     #[test]
-    fn the_rules_of_each_cloud_name_the_objects_of_a_class_and_their_days() {
+    fn rules_have_prefix_and_days_per_class() {
         // Some characters are percent-encoded in object names.
         let s3 = &rules("s3://backups/~etcd")["Rules"][3];
         assert_eq!(s3["ID"], "etcd-copies-backups-etcd-846f73-m");
@@ -188,6 +194,12 @@ mod tests {
         let google = &rules("gs://backups")["lifecycle"]["rule"][0]["condition"];
         assert_eq!(google["matchesPrefix"][0], "lifeboat1/h/");
         assert_eq!(google["age"], 32);
-        assert!(lifecycle(&"file:///mnt/nfs".parse().unwrap(), Keep::default()).is_none());
+        assert!(
+            generate_rules(
+                &"file:///mnt/nfs".parse().unwrap(),
+                OffsiteRetention::default()
+            )
+            .is_none()
+        );
     }
 }

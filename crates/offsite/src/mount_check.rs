@@ -2,7 +2,7 @@
 //! fill the node's own disk and be lost with it.
 
 use crate::store::Store;
-use crate::upload_error::CopyError;
+use crate::upload_error::UploadError;
 use disk::durable_file;
 use disk::regular_file::read_small;
 use std::io;
@@ -16,12 +16,12 @@ const MAX_PATH_BYTES: u64 = 16 << 10;
 
 /// Fails if the destination's filesystem was unmounted since the last upload. `state` is the
 /// destination's state directory.
-pub(crate) fn check(store: &dyn Store, state: &Path) -> Result<(), CopyError> {
+pub(crate) fn check(store: &dyn Store, state: &Path) -> Result<(), UploadError> {
     let Some(place) = store.directory() else {
         return Ok(());
     };
     // The store reports a better error for an unreadable destination.
-    let Ok(now) = mounted_at(place) else {
+    let Ok(now) = find_mount_point(place) else {
         return Ok(());
     };
     let file = state.join(FILE);
@@ -31,20 +31,20 @@ pub(crate) fn check(store: &dyn Store, state: &Path) -> Result<(), CopyError> {
         return Ok(());
     }
     if let Some(mount) = before.filter(|before| before.starts_with(&now)) {
-        return Err(CopyError::NotMounted {
+        return Err(UploadError::NotMounted {
             store: store.name(),
             mount,
             file,
         });
     }
     let written = durable_file::replace(&file, now.as_os_str().as_bytes());
-    written.map_err(|source| CopyError::State {
+    written.map_err(|source| UploadError::State {
         dir: state.into(),
         source,
     })
 }
 
-fn mounted_at(place: &Path) -> io::Result<PathBuf> {
+fn find_mount_point(place: &Path) -> io::Result<PathBuf> {
     let place = place.canonicalize()?;
     let device = place.metadata()?.dev();
     let is_same = |dir: &&Path| dir.metadata().is_ok_and(|dir| dir.dev() == device);
@@ -65,7 +65,7 @@ mod tests {
     use crate::store::{StoreSettings, StoreUrl};
 
     #[test]
-    fn a_place_whose_disk_is_away_gets_no_copy_and_another_one_does() {
+    fn unmounted_destination_is_rejected() {
         let (place, state) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let url = format!("file://{}", place.path().display());
         let store = url.parse::<StoreUrl>().unwrap();

@@ -1,9 +1,9 @@
 //! Tracks the state of a pack that the node has uploaded.
 
-use crate::format::Loss;
-use crate::format::{Keep, Key};
-use crate::remote_packs::Stored;
-use crate::store::Lock;
+use crate::format::ObjectLoss;
+use crate::format::{OffsiteKey, OffsiteRetention};
+use crate::remote_packs::PackListing;
+use crate::store::ObjectLockMode;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -19,7 +19,7 @@ pub(crate) struct StoredPack {
     pub(crate) seen_at: Option<Timestamp>,
     /// The problem that the last scrub found, and when. Only a successful read clears it.
     #[serde(default)]
-    pub(crate) found: Option<(Loss, Timestamp)>,
+    pub(crate) found: Option<(ObjectLoss, Timestamp)>,
     /// Since when reads of this pack fail while others succeed.
     #[serde(default)]
     pub(crate) fails_since: Option<Timestamp>,
@@ -28,7 +28,7 @@ pub(crate) struct StoredPack {
     pub(crate) is_mark_wrong: bool,
     /// Older versions do not record the lock.
     #[serde(default)]
-    pub(crate) lock: Lock,
+    pub(crate) lock: ObjectLockMode,
     /// Older versions do not record the upload time.
     #[serde(default)]
     pub(crate) sent_at: Option<Timestamp>,
@@ -37,23 +37,25 @@ pub(crate) struct StoredPack {
 impl StoredPack {
     /// Returns when the pack may be deleted. If `keep` was shortened, lifecycle rules delete it
     /// before the time in its name.
-    pub(crate) fn stays_until(&self, keep: Keep) -> Option<Timestamp> {
-        let key = Key::parse_short(&self.key)?;
-        let by_rule = self.sent_at.zip(keep.needed(key.class));
+    pub(crate) fn retained_until(&self, keep: OffsiteRetention) -> Option<Timestamp> {
+        let key = OffsiteKey::parse_relative(&self.key)?;
+        let by_rule = self.sent_at.zip(keep.max_object_age(key.class));
         let by_rule = by_rule.and_then(|(sent_at, needed)| sent_at.checked_add(needed).ok());
         Some(by_rule.map_or(key.expires, |by_rule| by_rule.min(key.expires)))
     }
 
     /// Returns why the pack is unusable, according to the listing and the last scrub.
-    pub(crate) fn loss(&self, stored: &Stored) -> Option<Loss> {
+    pub(crate) fn loss(&self, stored: &PackListing) -> Option<ObjectLoss> {
         let listed = stored.listed_loss(&self.key, self.bytes);
         let found = self.found.map(|(loss, _)| loss);
-        let marked = self.is_doubted(stored).then_some(Loss::Damaged);
+        let marked = self
+            .has_unchecked_marker(stored)
+            .then_some(ObjectLoss::Damaged);
         listed.or(found).or(marked)
     }
 
     /// Returns whether the pack has a corruption marker that no scrub has checked yet.
-    pub(crate) fn is_doubted(&self, stored: &Stored) -> bool {
+    pub(crate) fn has_unchecked_marker(&self, stored: &PackListing) -> bool {
         self.found.is_none() && !self.is_mark_wrong && stored.is_marked(&self.key)
     }
 }

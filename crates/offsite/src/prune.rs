@@ -1,9 +1,11 @@
 //! Deletes expired objects. Nodes never prune, so that a compromised node cannot erase backups.
 
-use crate::catalog::creation_times::{latest_believed, when_made};
-use crate::catalog::filter::{Whose, clusters};
-use crate::catalog::restorability::needs_beside;
-use crate::format::{Beside, Class, Holder, Key, Needed, ROOT, removable};
+use crate::catalog::creation_times::{estimate_creation_times, latest_trusted_time};
+use crate::catalog::filter::{OffsiteFilter, list_clusters};
+use crate::catalog::restorability::load_pack_references;
+use crate::format::{
+    CompanionObject, Lineage, OffsiteKey, ROOT, RequiredPacks, RetentionClass, prunable_objects,
+};
 use crate::store::{Store, StoreError};
 use jiff::{SignedDuration, Timestamp};
 use std::cell::RefCell;
@@ -12,21 +14,21 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 /// An orphaned companion object gets the same grace period as the object that it accompanied.
 const GRACE: SignedDuration = SignedDuration::from_hours(24);
 /// A policy can protect thousands of objects, so only the first errors are shown.
-const SHOWN: usize = 5;
+const MAX_REPORTED_ERRORS: usize = 5;
 
 /// After this many refusals without a success, the whole cluster is protected or the credentials
 /// cannot delete.
-const GIVE_UP: u64 = 100;
+const MAX_REFUSALS: u64 = 100;
 /// This many consecutive errors mean that the store is down. A single one may be a bad sector.
-const AWAY: u32 = 5;
+const MAX_CONSECUTIVE_FAILURES: u32 = 5;
 /// An active node uploads within this period.
-const AT_WORK: SignedDuration = SignedDuration::from_hours(48);
+const ACTIVE_WINDOW: SignedDuration = SignedDuration::from_hours(48);
 
 /// A node uploads a manifest right after its pack references.
-const MOST_BETWEEN: SignedDuration = SignedDuration::from_mins(15);
+const MAX_REFERENCES_DELAY: SignedDuration = SignedDuration::from_mins(15);
 
 #[derive(Debug, Default)]
-pub struct Pruned {
+pub struct OffsitePruneReport {
     pub removed: u64,
     pub removed_bytes: u64,
     pub kept: u64,
@@ -38,10 +40,10 @@ pub struct Pruned {
     pub refusals: Vec<StoreError>,
 }
 
-impl Pruned {
-    fn refuse(&mut self, objects: u64, why: StoreError) {
+impl OffsitePruneReport {
+    fn add_refusal(&mut self, objects: u64, why: StoreError) {
         self.refused += objects;
-        if self.refusals.len() < SHOWN {
+        if self.refusals.len() < MAX_REPORTED_ERRORS {
             self.refusals.push(why);
         }
     }
@@ -51,15 +53,15 @@ impl Pruned {
 /// of inactive nodes. Skips objects that cannot be deleted, and fails if the store is unreachable.
 pub fn prune(
     store: &dyn Store,
-    whose: &Whose<'_>,
+    whose: &OffsiteFilter<'_>,
     forget: bool,
     dry_run: bool,
-) -> Result<Pruned, StoreError> {
+) -> Result<OffsitePruneReport, StoreError> {
     let clusters = match whose.cluster {
         Some(cluster) => BTreeSet::from([cluster]),
-        None => clusters(store)?,
+        None => list_clusters(store)?,
     };
-    let mut pruned = Pruned::default();
+    let mut pruned = OffsitePruneReport::default();
     // One cluster at a time, because the listings of all may not fit in memory.
     for cluster in clusters {
         prune_cluster(store, cluster, whose, forget, dry_run, &mut pruned)?;
@@ -72,12 +74,16 @@ pub fn prune(
 
 /// Returns the store's time, because the local clock may be wrong. A directory has no clock, so its
 /// newest backup bounds the time. Inactive nodes keep their backups anyway.
-fn time_now(store: &dyn Store, manifests: &[(&Key, Option<Timestamp>)], forget: bool) -> Timestamp {
+fn trusted_now(
+    store: &dyn Store,
+    manifests: &[(&OffsiteKey, Option<Timestamp>)],
+    forget: bool,
+) -> Timestamp {
     if let Some((theirs, _)) = store.clock() {
         return theirs;
     }
     let written = manifests.iter().filter_map(|(_, at)| *at).collect();
-    let latest = latest_believed(written).and_then(|at| at.checked_add(AT_WORK).ok());
+    let latest = latest_trusted_time(written).and_then(|at| at.checked_add(ACTIVE_WINDOW).ok());
     let latest = latest.filter(|_| !forget);
     Timestamp::now().min(latest.unwrap_or(Timestamp::MAX))
 }
@@ -85,16 +91,16 @@ fn time_now(store: &dyn Store, manifests: &[(&Key, Option<Timestamp>)], forget: 
 fn prune_cluster(
     store: &dyn Store,
     cluster: u64,
-    whose: &Whose<'_>,
+    whose: &OffsiteFilter<'_>,
     forget: bool,
     dry_run: bool,
-    pruned: &mut Pruned,
+    pruned: &mut OffsitePruneReport,
 ) -> Result<(), StoreError> {
     let mut sizes = HashMap::new();
     let mut keys = Vec::new();
     let mut written = HashMap::new();
-    let mut beside: BTreeMap<Key, Vec<String>> = BTreeMap::new();
-    for class in Class::ALL {
+    let mut beside: BTreeMap<OffsiteKey, Vec<String>> = BTreeMap::new();
+    for class in RetentionClass::ALL {
         for kind in ["manifest", "data"] {
             let dir = format!("{ROOT}/{}/{kind}/{cluster:016x}", class.letter());
             for found in store.list(&dir)? {
@@ -103,12 +109,12 @@ fn prune_cluster(
                 {
                     written.insert(found.name.clone(), at);
                 }
-                if let Some(key) = Beside::of(&found.name)
-                    && whose.is(&key.holder)
+                if let Some(key) = CompanionObject::parse_any_subject(&found.name)
+                    && whose.matches(&key.holder)
                 {
                     beside.entry(key).or_default().push(found.name);
-                } else if let Ok(key) = found.name.parse::<Key>()
-                    && whose.is(&key.holder)
+                } else if let Ok(key) = found.name.parse::<OffsiteKey>()
+                    && whose.matches(&key.holder)
                 {
                     sizes.insert(found.name, found.bytes);
                     keys.push(key);
@@ -117,32 +123,32 @@ fn prune_cluster(
         }
     }
     let marked = beside.values().flatten();
-    let marked = marked.filter_map(|name| Beside::Damaged.object(name));
-    let marked: BTreeSet<_> = marked.map(|key| key.short()).collect();
+    let marked = marked.filter_map(|name| CompanionObject::Damaged.parse_subject(name));
+    let marked: BTreeSet<_> = marked.map(|key| key.relative_name()).collect();
     let unread = RefCell::new(HashMap::new());
-    let needed = |manifest: &Key| {
+    let needed = |manifest: &OffsiteKey| {
         // Genuine references precede their manifest. Later ones may be forged to get data pruned.
         let at = |name: &str| written.get(name).copied();
         let name = manifest.to_string();
-        let (own, beside) = (at(&name)?, at(&Beside::Needs.name(&name))?);
-        if beside.duration_since(own) > MOST_BETWEEN {
+        let (own, beside) = (at(&name)?, at(&CompanionObject::Needs.name(&name))?);
+        if beside.duration_since(own) > MAX_REFERENCES_DELAY {
             return None;
         }
-        let needs = match needs_beside(store, manifest) {
+        let needs = match load_pack_references(store, manifest) {
             Err(error @ StoreError::Failed { .. }) => {
                 unread.borrow_mut().insert(manifest.holder.clone(), error);
                 None
             }
             read => read.ok()?,
         }?;
-        let packs = needs.of(&manifest.short())?;
+        let packs = needs.packs_for(&manifest.relative_name())?;
         let has_lost = packs.iter().any(|pack| {
             let found = sizes.get(&format!("{ROOT}/{}", pack.key));
             found != Some(&pack.bytes) || marked.contains(&pack.key)
         });
-        let is_damaged = marked.contains(&manifest.short())
-            || needs.is_damaged(&manifest.short(), *sizes.get(&name)?);
-        Some(Needed {
+        let is_damaged = marked.contains(&manifest.relative_name())
+            || needs.is_manifest_corrupt(&manifest.relative_name(), *sizes.get(&name)?);
+        Some(RequiredPacks {
             packs: packs.into_iter().map(|pack| pack.key.clone()).collect(),
             is_broken: has_lost || is_damaged,
         })
@@ -150,22 +156,22 @@ fn prune_cluster(
     let manifests = keys.iter().filter(|key| key.is_manifest());
     let manifests = manifests.map(|key| (key, written.get(&key.to_string()).copied()));
     let manifests: Vec<_> = manifests.collect();
-    let now = time_now(store, &manifests, forget);
-    let made = when_made(manifests, now);
-    let made = |key: &Key| made.get(key).cloned().unwrap_or_default();
-    let mut expired = removable(&keys, &made, &needed, now, forget);
+    let now = trusted_now(store, &manifests, forget);
+    let made = estimate_creation_times(manifests, now);
+    let made = |key: &OffsiteKey| made.get(key).cloned().unwrap_or_default();
+    let mut expired = prunable_objects(&keys, &made, &needed, now, forget);
     // The last backup of these lineages may be broken, so that an expired one must be retained.
     for (holder, error) in unread.take() {
         let before = expired.len();
         expired.retain(|key| key.holder != holder);
         if expired.len() < before {
-            pruned.refuse((before - expired.len()) as u64, error);
+            pruned.add_refusal((before - expired.len()) as u64, error);
         }
     }
     // Delete manifests first, so that none is left without its packs. Objects that a policy still
     // protects come last.
     expired.sort_by_key(|key| (!key.is_manifest(), key.expires));
-    let mut protected: HashMap<&Holder, Timestamp> = HashMap::new();
+    let mut protected: HashMap<&Lineage, Timestamp> = HashMap::new();
     let (removed_before, refused_before) = (pruned.removed, pruned.refused);
     let mut failures = 0;
     pruned.kept += keys.len() as u64;
@@ -183,13 +189,13 @@ fn prune_cluster(
             Err(error) => {
                 if !matches!(error, StoreError::Refused { .. }) {
                     failures += 1;
-                    if failures >= AWAY {
+                    if failures >= MAX_CONSECUTIVE_FAILURES {
                         return Err(error);
                     }
                 }
-                pruned.refuse(1, error);
+                pruned.add_refusal(1, error);
                 let refused = pruned.refused - refused_before;
-                if pruned.removed == removed_before && refused >= GIVE_UP {
+                if pruned.removed == removed_before && refused >= MAX_REFUSALS {
                     return Ok(());
                 }
                 if key.is_manifest() {
@@ -216,7 +222,7 @@ fn prune_cluster(
                 Ok(()) | Err(StoreError::Refused { .. }) => failures = 0,
                 Err(error) => {
                     failures += 1;
-                    if failures >= AWAY {
+                    if failures >= MAX_CONSECUTIVE_FAILURES {
                         return Err(error);
                     }
                 }

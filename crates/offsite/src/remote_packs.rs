@@ -1,20 +1,20 @@
 //! Lists the packs of a lineage in a store, and detects lost ones.
 
-pub use crate::format::Loss;
-use crate::format::{Beside, Holder, Key, ROOT, time_text};
+pub use crate::format::ObjectLoss;
+use crate::format::{CompanionObject, Lineage, OffsiteKey, ROOT, format_key_time};
 use crate::store::{Store, StoreError, StoredObject};
 use jiff::Timestamp;
 use std::collections::HashMap;
 
 /// The size and the archive status of each listed object, by name.
-pub struct Stored(HashMap<String, (u64, bool)>);
+pub struct PackListing(HashMap<String, (u64, bool)>);
 
-impl Stored {
+impl PackListing {
     /// Lists the packs that expire at `from` or later.
-    pub fn packs(store: &dyn Store, holder: &Holder, from: Timestamp) -> Result<Self, StoreError> {
+    pub fn load(store: &dyn Store, holder: &Lineage, from: Timestamp) -> Result<Self, StoreError> {
         let mut all = Vec::new();
-        for dir in Key::dirs("data", holder) {
-            all.extend(store.list_from(&dir, &time_text(from))?);
+        for dir in OffsiteKey::dirs("data", holder) {
+            all.extend(store.list_from(&dir, &format_key_time(from))?);
         }
         check_archives(store, &mut all);
         Ok(Self::new(all))
@@ -23,29 +23,29 @@ impl Stored {
     fn new(objects: Vec<StoredObject>) -> Self {
         let objects = objects.into_iter();
         let objects = objects.map(|object| (object.name, (object.bytes, object.is_archived)));
-        Stored(objects.collect())
+        PackListing(objects.collect())
     }
 
     /// Returns why a pack is unusable, if it is. `key` is relative to `ROOT`.
     #[must_use]
-    pub fn loss(&self, key: &str, bytes: u64) -> Option<Loss> {
+    pub fn loss(&self, key: &str, bytes: u64) -> Option<ObjectLoss> {
         let is_marked = self.is_marked(key);
         let listed = self.listed_loss(key, bytes);
-        listed.or(is_marked.then_some(Loss::Damaged))
+        listed.or(is_marked.then_some(ObjectLoss::Damaged))
     }
 
     /// Like `loss`, but ignores corruption markers.
-    pub(crate) fn listed_loss(&self, key: &str, bytes: u64) -> Option<Loss> {
+    pub(crate) fn listed_loss(&self, key: &str, bytes: u64) -> Option<ObjectLoss> {
         match self.0.get(&format!("{ROOT}/{key}")) {
-            None => Some(Loss::Missing),
-            Some((found, _)) if *found != bytes => Some(Loss::Damaged),
-            Some((_, is_archived)) => is_archived.then_some(Loss::Archived),
+            None => Some(ObjectLoss::Missing),
+            Some((found, _)) if *found != bytes => Some(ObjectLoss::Damaged),
+            Some((_, is_archived)) => is_archived.then_some(ObjectLoss::Archived),
         }
     }
 
     /// Returns whether a pack has a corruption marker. Any writer can create one.
     pub(crate) fn is_marked(&self, key: &str) -> bool {
-        let mark = Beside::Damaged.name(&format!("{ROOT}/{key}"));
+        let mark = CompanionObject::Damaged.name(&format!("{ROOT}/{key}"));
         self.0.contains_key(&mark)
     }
 }
@@ -57,7 +57,7 @@ pub(crate) fn check_archives(store: &dyn Store, objects: &mut [StoredObject]) {
     let archived = objects.iter().filter(|object| object.is_archived);
     let step = archived.clone().count().div_ceil(TRIES).max(1);
     let mut tried = archived.step_by(step);
-    if tried.all(|object| store.get_part(&object.name, 0, 1).is_ok()) {
+    if tried.all(|object| store.get_range(&object.name, 0, 1).is_ok()) {
         for object in objects {
             object.is_archived = false;
         }
@@ -65,9 +65,9 @@ pub(crate) fn check_archives(store: &dyn Store, objects: &mut [StoredObject]) {
 }
 
 /// Writes a corruption marker, which the node and listings will see. Returns whether it succeeded.
-pub(crate) fn mark_damaged(store: &dyn Store, object: &str) -> bool {
+pub(crate) fn mark_corrupt(store: &dyn Store, object: &str) -> bool {
     let text = "this file marks the object of the same name (without .damaged) as corrupt. That \
         object does not match what the node uploaded\n";
-    let mark = Beside::Damaged.name(object);
+    let mark = CompanionObject::Damaged.name(object);
     store.put(&mark, text.into()).is_ok()
 }

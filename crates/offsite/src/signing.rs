@@ -13,15 +13,15 @@ use text::hex::hex;
 const FILE: &str = "signing-key";
 const MAX_BYTES: u64 = 4096;
 
-pub struct Signer(Ed25519KeyPair);
+pub struct ManifestSigner(Ed25519KeyPair);
 
-impl Signer {
+impl ManifestSigner {
     /// Loads the node's key, generating it on first use.
-    pub fn of_node(dir: &Path) -> io::Result<Self> {
+    pub fn load_or_create(dir: &Path) -> io::Result<Self> {
         let path = dir.join(FILE);
         let pkcs8 = match read_small(&path, MAX_BYTES) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                make(&path)?;
+                generate_key_file(&path)?;
                 read_small(&path, MAX_BYTES)?
             }
             read => read?,
@@ -33,22 +33,24 @@ impl Signer {
                  If you use --signer, you will need the new public key to verify future backups"
             ))
         };
-        Ok(Signer(Ed25519KeyPair::from_pkcs8(&pkcs8).map_err(damaged)?))
+        Ok(ManifestSigner(
+            Ed25519KeyPair::from_pkcs8(&pkcs8).map_err(damaged)?,
+        ))
     }
 
     /// Returns the public key in hex.
     #[must_use]
-    pub fn public(&self) -> String {
+    pub fn public_key_hex(&self) -> String {
         hex(self.0.public_key().as_ref())
     }
 
-    pub(crate) fn pair(&self) -> &Ed25519KeyPair {
+    pub(crate) fn key_pair(&self) -> &Ed25519KeyPair {
         &self.0
     }
 }
 
 /// Generates a key file. If several processes race, the first one wins.
-fn make(path: &Path) -> io::Result<()> {
+fn generate_key_file(path: &Path) -> io::Result<()> {
     let random = SystemRandom::new();
     let pkcs8 = Ed25519KeyPair::generate_pkcs8(&random)
         .map_err(|_| io::Error::other("cannot get random numbers from the kernel"))?;
@@ -69,13 +71,26 @@ mod tests {
     #[test]
     fn a_node_keeps_its_key() {
         let dir = tempfile::tempdir().unwrap();
-        let first = Signer::of_node(dir.path()).unwrap().public();
-        assert_eq!(Signer::of_node(dir.path()).unwrap().public(), first);
+        let first = ManifestSigner::load_or_create(dir.path())
+            .unwrap()
+            .public_key_hex();
+        assert_eq!(
+            ManifestSigner::load_or_create(dir.path())
+                .unwrap()
+                .public_key_hex(),
+            first
+        );
         let (path, at_once) = (dir.path().join("new"), 8);
         std::fs::create_dir(&path).unwrap();
         let made = std::thread::scope(|scope| {
             let all: Vec<_> = (0..at_once)
-                .map(|_| scope.spawn(|| Signer::of_node(&path).unwrap().public()))
+                .map(|_| {
+                    scope.spawn(|| {
+                        ManifestSigner::load_or_create(&path)
+                            .unwrap()
+                            .public_key_hex()
+                    })
+                })
                 .collect();
             let all = all.into_iter().map(|one| one.join().unwrap());
             all.collect::<std::collections::BTreeSet<_>>()
@@ -83,7 +98,7 @@ mod tests {
         assert_eq!(made.len(), 1);
         assert_eq!(path.read_dir().unwrap().count(), 1);
         std::fs::write(dir.path().join(FILE), "x").unwrap();
-        let error = Signer::of_node(dir.path()).err().unwrap();
+        let error = ManifestSigner::load_or_create(dir.path()).err().unwrap();
         assert!(error.to_string().contains("Delete it"), "{error}");
     }
 }

@@ -1,7 +1,7 @@
 //! Defines the errors of an upload.
 
 use crate::store::StoreError;
-use disk::regular_file::OpenError;
+use disk::regular_file::FileOpenError;
 use jiff::SignedDuration;
 use repository::directory::RepositoryError;
 use std::io;
@@ -9,11 +9,11 @@ use std::path::PathBuf;
 
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub enum CopyError {
+pub enum UploadError {
     #[error(transparent)]
     Store(#[from] StoreError),
     #[error(transparent)]
-    Open(#[from] OpenError),
+    Open(#[from] FileOpenError),
     #[error(transparent)]
     Locked(#[from] RepositoryError),
     #[error("cannot read backup {name}: {problem}")]

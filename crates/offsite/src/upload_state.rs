@@ -4,18 +4,18 @@
 //! If the state is lost or corrupt, the node starts a new lineage with a full upload. That costs
 //! bandwidth, but never yields a wrong backup.
 
-use crate::format::Loss;
+use crate::format::ObjectLoss;
 use crate::format::{
-    Holder, Keep, Key, Kind, LineageId, Marks, NeededPack, Needs, NeedsOfCopy, UNIT_BYTES,
-    short_sum,
+    BackupPackRanges, CoveredPeriods, Lineage, LineageId, OffsiteKey, OffsiteObjectKind,
+    OffsiteRetention, PackReferences, ReferencedPack, UNIT_BYTES, truncate_sha256,
 };
-use crate::lifecycle::EarlyRule;
+use crate::lifecycle::PrematureExpiryRule;
 use crate::pack_state::StoredPack;
-use crate::store::Lock;
+use crate::store::ObjectLockMode;
 use disk::durable_file;
-use disk::regular_file::{LocalFile, read_small};
+use disk::regular_file::{RegularFile, read_small};
 use jiff::Timestamp;
-use repository::directory::time_of_name;
+use repository::directory::parse_backup_time;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashSet};
 use std::fs::File;
@@ -32,16 +32,16 @@ const HASH_BYTES: usize = 16;
 const ENTRY_BYTES: usize = HASH_BYTES + 4 + 4;
 const BUFFER_BYTES: usize = 64 << 10;
 
-pub(crate) type Hash = [u8; HASH_BYTES];
+pub(crate) type UnitHash = [u8; HASH_BYTES];
 /// The hash of an unused unit, which is not stored.
-pub(crate) const UNUSED: Hash = [0; HASH_BYTES];
+pub(crate) const UNUSED: UnitHash = [0; HASH_BYTES];
 
 /// A lineage's key for unit hashes. It keeps etcd clients from crafting pages that collide.
 #[derive(Clone, Copy)]
-pub(crate) struct HashKey(pub(crate) [u8; 32]);
+pub(crate) struct UnitHashKey(pub(crate) [u8; 32]);
 
-impl HashKey {
-    pub(crate) fn hash(&self, unit: &[u8]) -> Hash {
+impl UnitHashKey {
+    pub(crate) fn hash(&self, unit: &[u8]) -> UnitHash {
         let whole = blake3::keyed_hash(&self.0, unit);
         let mut hash = UNUSED;
         for (to, from) in hash.iter_mut().zip(whole.as_bytes()) {
@@ -60,7 +60,7 @@ pub(crate) struct UnitsFile {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LastCopy {
+pub struct LastUpload {
     /// The name of the backup.
     pub backup: String,
     pub revision: i64,
@@ -71,55 +71,55 @@ pub struct LastCopy {
 
 /// The state changes that take effect once a manifest is written.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Writing {
-    pub(crate) copy: LastCopy,
-    pub(crate) marks: Marks,
+pub(crate) struct PendingManifest {
+    pub(crate) copy: LastUpload,
+    pub(crate) marks: CoveredPeriods,
     /// Inclusive ranges of the referenced pack numbers. Older versions omit them.
     #[serde(default)]
     pub(crate) packs: Vec<(u32, u32)>,
     #[serde(default)]
-    pub(crate) object: Option<Sent>,
+    pub(crate) object: Option<ManifestDigest>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Sent {
+pub(crate) struct ManifestDigest {
     pub(crate) bytes: u64,
     pub(crate) sha256: String,
 }
 
 /// An uploaded backup that has not expired.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Made {
+pub(crate) struct TrackedBackup {
     /// The name of the manifest, relative to `ROOT`.
     pub(crate) manifest: String,
     /// Inclusive ranges of the referenced pack numbers.
     pub(crate) packs: Vec<(u32, u32)>,
     /// Why the backup is not restorable, and when that was detected.
-    pub(crate) lost: Option<(Loss, Timestamp)>,
+    pub(crate) lost: Option<(ObjectLoss, Timestamp)>,
     /// Older versions omit this.
     #[serde(default)]
-    pub(crate) object: Option<Sent>,
+    pub(crate) object: Option<ManifestDigest>,
     /// When the manifest was last scrubbed, and whether it was corrupt.
     #[serde(default)]
     pub(crate) read: Option<(Timestamp, bool)>,
 }
 
-impl Made {
+impl TrackedBackup {
     pub(crate) fn backed_up_at(&self) -> Option<Timestamp> {
-        match Key::parse_short(&self.manifest)?.kind {
-            Kind::Manifest { backup, .. } => time_of_name(&backup),
-            Kind::Pack { .. } => None,
+        match OffsiteKey::parse_relative(&self.manifest)?.kind {
+            OffsiteObjectKind::Manifest { backup, .. } => parse_backup_time(&backup),
+            OffsiteObjectKind::Pack { .. } => None,
         }
     }
 
-    pub(crate) fn is_damaged(&self) -> bool {
+    pub(crate) fn is_manifest_corrupt(&self) -> bool {
         self.read.is_some_and(|(_, is_damaged)| is_damaged)
     }
 }
 
 /// When the node last checked its off-site backups.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Checked {
+pub(crate) struct ScrubTimes {
     /// The last comparison of names and sizes.
     pub(crate) listed_at: Option<Timestamp>,
     /// The last attempted scrub.
@@ -129,7 +129,7 @@ pub(crate) struct Checked {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct State {
+pub(crate) struct UploadState {
     version: u32,
     cluster: u64,
     node: String,
@@ -137,18 +137,18 @@ pub(crate) struct State {
     hash_key: String,
     /// The fingerprint of the public keys. Changing them starts a new lineage with a full upload.
     pub(crate) recipients: String,
-    pub(crate) marks: Marks,
+    pub(crate) marks: CoveredPeriods,
     pub(crate) packs: BTreeMap<u32, StoredPack>,
     /// Unusable packs. Older versions ignore this field, so they do not use them either.
     #[serde(default)]
     pub(crate) lost: BTreeMap<u32, StoredPack>,
     #[serde(default)]
-    pub(crate) copies: Vec<Made>,
+    pub(crate) copies: Vec<TrackedBackup>,
     /// When the encryption keys last changed. An earlier decryption test does not cover these keys.
     #[serde(default)]
     pub(crate) key_since: Option<Timestamp>,
     #[serde(default)]
-    pub(crate) checked: Checked,
+    pub(crate) checked: ScrubTimes,
     /// When objects of this node's other lineages were last scrubbed, by name.
     #[serde(default)]
     pub(crate) left_behind: BTreeMap<String, Timestamp>,
@@ -156,7 +156,7 @@ pub(crate) struct State {
     #[serde(default)]
     pub(crate) other_server: Option<String>,
     #[serde(default)]
-    pub(crate) early_rule: Option<EarlyRule>,
+    pub(crate) early_rule: Option<PrematureExpiryRule>,
     /// The highest pack number ever used. Reusing a number would point old entries to wrong pages.
     newest_pack: u32,
     /// The unit entries of the last upload, by the file's role in a backup.
@@ -164,14 +164,14 @@ pub(crate) struct State {
     /// The unit entries of an unfinished upload, so that it can resume.
     pub(crate) begun: BTreeMap<String, UnitsFile>,
     /// The manifest being written. If it exists in the store, this node wrote it.
-    pub(crate) writing: Option<Writing>,
-    pub(crate) last: Option<LastCopy>,
+    pub(crate) writing: Option<PendingManifest>,
+    pub(crate) last: Option<LastUpload>,
     /// The incarnation of the last upload, as recorded in its metadata.
     #[serde(default)]
     pub(crate) life: Option<String>,
 }
 
-impl State {
+impl UploadState {
     /// Creates an empty state. The lineage is random unless one is given.
     pub(crate) fn new(
         cluster: u64,
@@ -185,19 +185,19 @@ impl State {
             Some(lineage) => lineage,
             None => LineageId(random_id()?),
         };
-        Ok(State {
+        Ok(UploadState {
             version: VERSION,
             cluster,
             node: node.into(),
             lineage,
             hash_key: hex(&hash_key),
             recipients: recipients.into(),
-            marks: Marks::default(),
+            marks: CoveredPeriods::default(),
             packs: BTreeMap::new(),
             lost: BTreeMap::new(),
             copies: Vec::new(),
             key_since: None,
-            checked: Checked::default(),
+            checked: ScrubTimes::default(),
             left_behind: BTreeMap::new(),
             other_server: None,
             early_rule: None,
@@ -219,7 +219,7 @@ impl State {
         if hash != blake3::hash(json.as_bytes()).to_hex().as_str() {
             return None;
         }
-        let state: State = serde_json::from_str(json).ok()?;
+        let state: UploadState = serde_json::from_str(json).ok()?;
         (state.version == VERSION).then_some(state)
     }
 
@@ -229,19 +229,19 @@ impl State {
         durable_file::replace(&dir.join(FILE), format!("{json}\n{hash}\n").as_bytes())
     }
 
-    pub(crate) fn holder(&self) -> Holder {
-        Holder::of(self.cluster, &self.node, LineageId(self.lineage))
+    pub(crate) fn holder(&self) -> Lineage {
+        Lineage::new(self.cluster, &self.node, LineageId(self.lineage))
     }
 
-    pub(crate) fn is_of(&self, cluster: u64, node: &str, recipients: &str) -> bool {
+    pub(crate) fn belongs_to(&self, cluster: u64, node: &str, recipients: &str) -> bool {
         self.cluster == cluster && self.node == node && self.recipients == recipients
     }
 
-    pub(crate) fn hash_key(&self) -> Option<HashKey> {
-        crate::format::from_hex(&self.hash_key).map(HashKey)
+    pub(crate) fn hash_key(&self) -> Option<UnitHashKey> {
+        crate::format::from_hex(&self.hash_key).map(UnitHashKey)
     }
 
-    pub(crate) fn hash_key_digits(&self) -> &str {
+    pub(crate) fn hash_key_hex(&self) -> &str {
         &self.hash_key
     }
 
@@ -256,9 +256,9 @@ impl State {
     }
 
     /// Records that a manifest was written.
-    pub(crate) fn copied(&mut self, written: Writing) {
+    pub(crate) fn commit_upload(&mut self, written: PendingManifest) {
         if !written.packs.is_empty() {
-            self.copies.push(Made {
+            self.copies.push(TrackedBackup {
                 manifest: written.copy.manifest.clone(),
                 packs: written.packs,
                 lost: None,
@@ -272,28 +272,31 @@ impl State {
     }
 
     /// Returns the pack references of all backups, including `next`.
-    pub(crate) fn needs(&self, next: &Writing) -> Needs {
+    pub(crate) fn to_pack_references(&self, next: &PendingManifest) -> PackReferences {
         let all = self.packs.iter().chain(&self.lost);
         let packs = all.map(|(number, pack)| {
-            let needed = NeededPack {
+            let needed = ReferencedPack {
                 key: pack.key.clone(),
                 bytes: pack.bytes,
                 seen_at: pack.seen_at,
-                sha256: Some(short_sum(&pack.sha256)),
+                sha256: Some(truncate_sha256(&pack.sha256)),
                 loss: pack.found.map(|(loss, _)| loss),
                 is_whole: pack.is_mark_wrong,
             };
             (*number, needed)
         });
         let made = self.copies.iter();
-        let made = made.map(|made| NeedsOfCopy {
+        let made = made.map(|made| BackupPackRanges {
             manifest: made.manifest.clone(),
             packs: made.packs.clone(),
             bytes: made.object.as_ref().map(|object| object.bytes),
-            sha256: made.object.as_ref().map(|object| short_sum(&object.sha256)),
-            is_damaged: made.is_damaged(),
+            sha256: made
+                .object
+                .as_ref()
+                .map(|object| truncate_sha256(&object.sha256)),
+            is_damaged: made.is_manifest_corrupt(),
         });
-        let next = NeedsOfCopy {
+        let next = BackupPackRanges {
             manifest: next.copy.manifest.clone(),
             packs: next.packs.clone(),
             // A failed attempt may leave these references behind, and the next attempt's manifest
@@ -302,29 +305,34 @@ impl State {
             sha256: None,
             is_damaged: false,
         };
-        Needs::new(self.checked.read_at, packs.collect(), made.chain([next]))
+        PackReferences::new(self.checked.read_at, packs.collect(), made.chain([next]))
     }
 
     /// Returns the packs that a new manifest may reference: they must last at least as long and be
     /// locked at least as strictly.
-    pub(crate) fn lasting(&self, expires: Timestamp, lock: Lock, keep: Keep) -> HashSet<u32> {
+    pub(crate) fn reusable_packs(
+        &self,
+        expires: Timestamp,
+        lock: ObjectLockMode,
+        keep: OffsiteRetention,
+    ) -> HashSet<u32> {
         let lasts =
-            |pack: &StoredPack| pack.lock >= lock && pack.stays_until(keep) >= Some(expires);
+            |pack: &StoredPack| pack.lock >= lock && pack.retained_until(keep) >= Some(expires);
         let packs = self.packs.iter().filter(|(_, pack)| lasts(pack));
         packs.map(|(number, _)| *number).collect()
     }
 
     /// Makes the first upload under a new lock mode use the longest class. Otherwise no backup
     /// would be locked for more than a few days until the next month.
-    pub(crate) fn begin_lock(&mut self, lock: Lock) {
+    pub(crate) fn begin_lock(&mut self, lock: ObjectLockMode) {
         let mut sent = self.packs.values().chain(self.lost.values());
-        if lock > Lock::None && sent.all(|pack| pack.lock < lock) {
-            self.marks = Marks::default();
+        if lock > ObjectLockMode::None && sent.all(|pack| pack.lock < lock) {
+            self.marks = CoveredPeriods::default();
         }
     }
 
     /// Deletes the unit files of earlier uploads.
-    pub(crate) fn sweep(&self, dir: &Path) -> io::Result<()> {
+    pub(crate) fn remove_stale_unit_files(&self, dir: &Path) -> io::Result<()> {
         let used: Vec<_> = [&self.files, &self.begun]
             .into_iter()
             .flat_map(BTreeMap::values)
@@ -357,14 +365,14 @@ pub(crate) fn random_id() -> io::Result<u64> {
 
 /// The hash and location of a unit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Entry {
-    pub(crate) hash: Hash,
+pub(crate) struct UnitEntry {
+    pub(crate) hash: UnitHash,
     pub(crate) pack: u32,
     pub(crate) place: u32,
 }
 
-impl Entry {
-    pub(crate) const UNUSED: Entry = Entry {
+impl UnitEntry {
+    pub(crate) const UNUSED: UnitEntry = UnitEntry {
         hash: UNUSED,
         pack: 0,
         place: 0,
@@ -387,7 +395,7 @@ impl Entry {
         let (hash, rest) = bytes.split_first_chunk().unwrap_or((&UNUSED, &[]));
         let (pack, place) = rest.split_first_chunk().unwrap_or((&[0; 4], &[]));
         let place = place.first_chunk().unwrap_or(&[0; 4]);
-        Entry {
+        UnitEntry {
             hash: *hash,
             pack: u32::from_le_bytes(*pack),
             place: u32::from_le_bytes(*place),
@@ -396,17 +404,17 @@ impl Entry {
 }
 
 /// Reads the unit entries of the unfinished and the last upload in step.
-pub(crate) struct Known([Option<io::Take<BufReader<LocalFile>>>; 2]);
+pub(crate) struct UnitEntryReader([Option<io::Take<BufReader<RegularFile>>>; 2]);
 
-impl Known {
+impl UnitEntryReader {
     /// Opens the entries for the file with this role, skipping corrupt unit files.
-    pub(crate) fn of(state: &State, dir: &Path, role: &str) -> Self {
+    pub(crate) fn open(state: &UploadState, dir: &Path, role: &str) -> Self {
         let files = [&state.begun, &state.files];
-        Known(files.map(|files| files.get(role).and_then(|file| open(dir, file))))
+        UnitEntryReader(files.map(|files| files.get(role).and_then(|file| open(dir, file))))
     }
 
     /// Returns the entries of the next unit.
-    pub(crate) fn next(&mut self) -> [Option<Entry>; 2] {
+    pub(crate) fn next(&mut self) -> [Option<UnitEntry>; 2] {
         self.0.each_mut().map(|known| {
             let mut bytes = [0; ENTRY_BYTES];
             let read = known.as_mut().map(|file| file.read_exact(&mut bytes));
@@ -414,15 +422,15 @@ impl Known {
                 *known = None;
                 return None;
             }
-            Some(Entry::parse(&bytes))
+            Some(UnitEntry::parse(&bytes))
         })
     }
 }
 
-fn open(dir: &Path, file: &UnitsFile) -> Option<io::Take<BufReader<LocalFile>>> {
+fn open(dir: &Path, file: &UnitsFile) -> Option<io::Take<BufReader<RegularFile>>> {
     let bytes = file.units * ENTRY_BYTES as u64;
     let reader = || {
-        let file = LocalFile::open(&dir.join(&file.file)).ok()?;
+        let file = RegularFile::open(&dir.join(&file.file)).ok()?;
         Some(BufReader::with_capacity(BUFFER_BYTES, file).take(bytes))
     };
     // A corrupt entry would put the wrong page into a backup.
@@ -432,7 +440,7 @@ fn open(dir: &Path, file: &UnitsFile) -> Option<io::Take<BufReader<LocalFile>>> 
     is_whole.then(reader).flatten()
 }
 
-pub(crate) struct Noting {
+pub(crate) struct UnitEntryWriter {
     file: File,
     name: String,
     buffer: Vec<u8>,
@@ -440,10 +448,10 @@ pub(crate) struct Noting {
     units: u64,
 }
 
-impl Noting {
+impl UnitEntryWriter {
     pub(crate) fn new(dir: &Path) -> io::Result<Self> {
         let name = format!("{UNITS_PREFIX}{:016x}", random_id()?);
-        Ok(Noting {
+        Ok(UnitEntryWriter {
             file: durable_file::create(&PathBuf::from(dir).join(&name))?,
             name,
             buffer: Vec::with_capacity(BUFFER_BYTES + ENTRY_BYTES),
@@ -452,7 +460,7 @@ impl Noting {
         })
     }
 
-    pub(crate) fn add(&mut self, entry: Entry) -> io::Result<()> {
+    pub(crate) fn add(&mut self, entry: UnitEntry) -> io::Result<()> {
         self.buffer.extend_from_slice(&entry.bytes());
         self.units += 1;
         match self.buffer.len() >= BUFFER_BYTES {
@@ -480,7 +488,7 @@ impl Noting {
     }
 }
 
-pub(crate) fn units_of(bytes: u64) -> u64 {
+pub(crate) fn unit_count(bytes: u64) -> u64 {
     bytes.div_ceil(UNIT_BYTES as u64)
 }
 
@@ -488,8 +496,8 @@ pub(crate) fn units_of(bytes: u64) -> u64 {
 mod tests {
     use super::*;
 
-    fn entry(number: u8) -> Entry {
-        Entry {
+    fn entry(number: u8) -> UnitEntry {
+        UnitEntry {
             hash: [number; 16],
             pack: number.into(),
             place: 7,
@@ -497,10 +505,10 @@ mod tests {
     }
 
     #[test]
-    fn what_was_noted_is_known_and_a_damaged_note_is_forgotten() {
+    fn unit_entries_round_trip_unless_corrupt() {
         let dir = tempfile::tempdir().unwrap();
-        let mut state = State::new(1, "node-1", "", None).unwrap();
-        let mut noting = Noting::new(dir.path()).unwrap();
+        let mut state = UploadState::new(1, "node-1", "", None).unwrap();
+        let mut noting = UnitEntryWriter::new(dir.path()).unwrap();
         for number in 1..=100 {
             noting.add(entry(number)).unwrap();
         }
@@ -510,9 +518,9 @@ mod tests {
         noting.flush().unwrap();
         state.files.insert("snapshot".into(), file.clone());
         state.write(dir.path()).unwrap();
-        let state = State::read(dir.path()).unwrap();
+        let state = UploadState::read(dir.path()).unwrap();
         let known = |role| {
-            let mut known = Known::of(&state, dir.path(), role);
+            let mut known = UnitEntryReader::open(&state, dir.path(), role);
             let all = std::iter::from_fn(|| known.next().into_iter().flatten().next());
             all.collect::<Vec<_>>()
         };
@@ -523,19 +531,19 @@ mod tests {
         bytes[50] ^= 1;
         std::fs::write(&path, bytes).unwrap();
         assert_eq!(known("snapshot"), []);
-        state.sweep(dir.path()).unwrap();
+        state.remove_stale_unit_files(dir.path()).unwrap();
         assert!(path.exists());
-        State::new(1, "node-1", "", None)
+        UploadState::new(1, "node-1", "", None)
             .unwrap()
-            .sweep(dir.path())
+            .remove_stale_unit_files(dir.path())
             .unwrap();
         assert!(!path.exists());
     }
 
     #[test]
-    fn a_state_with_a_changed_byte_is_not_used() {
+    fn corrupt_state_is_ignored() {
         let dir = tempfile::tempdir().unwrap();
-        State::new(1, "node-1", "", None)
+        UploadState::new(1, "node-1", "", None)
             .unwrap()
             .write(dir.path())
             .unwrap();
@@ -545,23 +553,23 @@ mod tests {
             let mut changed = whole.clone();
             changed[at] ^= 1;
             std::fs::write(&path, changed).unwrap();
-            assert_eq!(State::read(dir.path()), None, "byte {at}");
+            assert_eq!(UploadState::read(dir.path()), None, "byte {at}");
         }
     }
 
     #[test]
-    fn a_pack_is_only_referred_to_by_what_it_outlives() {
-        let mut state = State::new(1, "node-1", "", None).unwrap();
+    fn pack_is_reused_only_if_it_outlives_the_manifest() {
+        let mut state = UploadState::new(1, "node-1", "", None).unwrap();
         let expires: Timestamp = "2027-01-02T15:04:05Z".parse().unwrap();
-        let key = Key {
-            class: crate::format::Class::Hour,
+        let key = OffsiteKey {
+            class: crate::format::RetentionClass::Hour,
             holder: state.holder(),
             expires,
-            kind: crate::format::Kind::Pack { id: 1 },
+            kind: crate::format::OffsiteObjectKind::Pack { id: 1 },
             encrypted: true,
         };
         let pack = StoredPack {
-            key: key.short(),
+            key: key.relative_name(),
             bytes: 1,
             sha256: String::new(),
             units: 1,
@@ -570,16 +578,20 @@ mod tests {
         state.add_pack(3, pack);
         assert_eq!(state.next_pack(), 4);
         assert_eq!(
-            state.lasting(expires, Lock::None, Keep::default()),
+            state.reusable_packs(expires, ObjectLockMode::None, OffsiteRetention::default()),
             HashSet::from([3])
         );
         assert_eq!(
-            state.lasting(expires, Lock::Governance, Keep::default()),
+            state.reusable_packs(
+                expires,
+                ObjectLockMode::Governance,
+                OffsiteRetention::default()
+            ),
             HashSet::new()
         );
         let later = expires + jiff::SignedDuration::from_secs(1);
         assert_eq!(
-            state.lasting(later, Lock::None, Keep::default()),
+            state.reusable_packs(later, ObjectLockMode::None, OffsiteRetention::default()),
             HashSet::new()
         );
         state.packs.clear();

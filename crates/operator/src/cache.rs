@@ -1,11 +1,11 @@
 //! Caches the cluster's objects, with one watch per resource. Controllers query the API server
 //! directly only for unwatched objects, and before they delete something.
 
-use crate::state::SharedState;
-use cluster_api::api_group::Group;
+use crate::state::SharedOperatorState;
+use cluster_api::api_group::ApiGroup;
 use cluster_api::resources::{Backup, EtcdBackup, NodeBackup};
 use cluster_client::lenient::Lenient;
-use cluster_client::names::ROLES;
+use cluster_client::names::CONTROL_PLANE_ROLE_LABELS;
 use cluster_client::names::{CRON_APP, JOB_APP, SERVER_APP, VOLUME_APP};
 use cluster_client::watch::backoff::WatchErrorLog;
 use cluster_client::watch::stream::watch_objects;
@@ -30,7 +30,7 @@ use tokio::task::JoinSet;
 
 /// How long to wait for a write to reach the cache.
 const CACHE_TIMEOUT: Duration = Duration::from_secs(10);
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The annotation in which RKE2 records a node's flags.
 const RKE2_FLAGS: &str = "rke2.io/node-args";
 
@@ -58,8 +58,8 @@ impl Cache {
     pub(crate) fn start(
         client: &Client,
         namespace: &str,
-        group: Group,
-        state: &Arc<SharedState>,
+        group: ApiGroup,
+        state: &Arc<SharedOperatorState>,
         tasks: &mut JoinSet<()>,
     ) -> Arc<Cache> {
         let changes = watch::Sender::new(0);
@@ -81,7 +81,7 @@ impl Cache {
         let nodes = starter.watch_nodes(watch_objects(of_cluster.0, all()));
         // Keep `managedFields`: they give the time of the node's last write by the API server's
         // clock.
-        let node_backups = starter.start_watch(watch_objects(of_cluster.1, all()), always);
+        let node_backups = starter.start_watch(watch_objects(of_cluster.1, all()), always_changed);
         let daemon_sets =
             starter.watch_without_managed_fields(watch_objects(sets, apps(&[SERVER_APP])));
         let pods = starter.watch_without_managed_fields(watch_objects(
@@ -151,10 +151,12 @@ impl Cache {
         self.is_ready.send_replace(true);
     }
 
-    /// Returns the nodes that have one of the `ROLES` labels.
+    /// Returns the nodes that have one of the `CONTROL_PLANE_ROLE_LABELS` labels.
     pub(crate) fn control_plane(&self) -> Vec<Arc<PartialObjectMeta<Node>>> {
         let has_role = |node: &Arc<PartialObjectMeta<Node>>| {
-            ROLES.iter().any(|role| node.labels().contains_key(*role))
+            CONTROL_PLANE_ROLE_LABELS
+                .iter()
+                .any(|role| node.labels().contains_key(*role))
         };
         self.nodes.state().into_iter().filter(has_role).collect()
     }
@@ -186,7 +188,7 @@ impl Cache {
                 .get(&reference)
                 .is_none_or(|cached| version(&cached) < version(written))
             {
-                tokio::time::sleep(LOOK_EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
         // Continue after the timeout, because the object may have been deleted already.
@@ -222,17 +224,20 @@ impl<K> Watched for K where
 {
 }
 
-trait Events<K>: Stream<Item = Result<watcher::Event<K>, watcher::Error>> + Send + 'static {}
+trait WatchEventStream<K>:
+    Stream<Item = Result<watcher::Event<K>, watcher::Error>> + Send + 'static
+{
+}
 
-impl<K, S> Events<K> for S where
+impl<K, S> WatchEventStream<K> for S where
     S: Stream<Item = Result<watcher::Event<K>, watcher::Error>> + Send + 'static
 {
 }
 
 /// Drops and reports objects that failed to deserialize.
-fn readable<K: Watched>(
+fn filter_readable<K: Watched>(
     event: watcher::Event<Lenient<K>>,
-    state: &SharedState,
+    state: &SharedOperatorState,
 ) -> Option<watcher::Event<K>> {
     let read_object = |object: Lenient<K>| {
         state.set_readable(
@@ -257,11 +262,11 @@ fn readable<K: Watched>(
 
 struct WatchStarter<'k> {
     changes: &'k watch::Sender<u64>,
-    state: &'k Arc<SharedState>,
+    state: &'k Arc<SharedOperatorState>,
     tasks: &'k mut JoinSet<()>,
 }
 
-fn always<K>(_: &K, _: &K) -> bool {
+fn always_changed<K>(_: &K, _: &K) -> bool {
     true
 }
 
@@ -270,7 +275,7 @@ impl WatchStarter<'_> {
     /// the controllers.
     fn start_watch<K: Watched>(
         &mut self,
-        stream: impl Events<Lenient<K>>,
+        stream: impl WatchEventStream<Lenient<K>>,
         is_change: fn(&K, &K) -> bool,
     ) -> Store<K> {
         let (store, mut writer) = reflector::store();
@@ -280,7 +285,9 @@ impl WatchStarter<'_> {
         let state = self.state.clone();
         self.tasks.spawn(async move {
             let readable = stream.filter_map(move |event| {
-                let event = event.map(|event| readable(event, &state)).transpose();
+                let event = event
+                    .map(|event| filter_readable(event, &state))
+                    .transpose();
                 std::future::ready(event)
             });
             let mut events = readable.boxed();
@@ -318,7 +325,7 @@ impl WatchStarter<'_> {
     /// updates do not wake them.
     fn watch_nodes(
         &mut self,
-        stream: impl Events<Lenient<PartialObjectMeta<Node>>>,
+        stream: impl WatchEventStream<Lenient<PartialObjectMeta<Node>>>,
     ) -> Store<PartialObjectMeta<Node>> {
         let reduced = stream.modify(|node| {
             let metadata = node.meta_mut();
@@ -334,10 +341,10 @@ impl WatchStarter<'_> {
     /// Caches objects without `managedFields`, which would take half of the memory.
     fn watch_without_managed_fields<K: Watched>(
         &mut self,
-        stream: impl Events<Lenient<K>>,
+        stream: impl WatchEventStream<Lenient<K>>,
     ) -> Store<K> {
         let reduced = stream.modify(|object| object.managed_fields_mut().clear());
-        self.start_watch(reduced, always)
+        self.start_watch(reduced, always_changed)
     }
 }
 
@@ -359,7 +366,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_a_node_that_changes_what_controllers_read_wakes_them() {
+    async fn only_relevant_node_changes_wake_controllers() {
         let changes_after = async |events: Vec<Lenient<PartialObjectMeta<Node>>>| {
             let changes = watch::Sender::new(0);
             let state = Arc::default();

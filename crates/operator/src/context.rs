@@ -1,17 +1,17 @@
 //! Holds the state that all controllers share. All their API writes go through it.
 
 use crate::cache::Cache;
-use crate::options::Options;
-use crate::state::SharedState;
+use crate::options::OperatorOptions;
+use crate::state::SharedOperatorState;
 use cluster_api::conditions::ConditionType;
 use cluster_api::resources::Backup;
 use cluster_client::cluster_info::ClusterInfo;
 use cluster_client::error::ignore_not_found;
 use cluster_client::lease::Lease;
 use cluster_client::names::FIELD_MANAGER;
-use cluster_client::node_layout::Access;
+use cluster_client::node_layout::HostAccess;
 use cluster_client::status::conditions::{ConditionUpdate, find_condition};
-use cluster_client::status::events::Events;
+use cluster_client::status::events::EventPublisher;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
@@ -27,11 +27,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 pub(crate) struct Context {
     pub(crate) client: Client,
-    pub(crate) options: Options,
+    pub(crate) options: OperatorOptions,
     pub(crate) cluster: ClusterInfo,
     lease: Arc<Lease>,
-    pub(crate) events: Events,
-    pub(crate) state: Arc<SharedState>,
+    pub(crate) events: EventPublisher,
+    pub(crate) state: Arc<SharedOperatorState>,
     /// Whether the `Backup` CRD is upstream's, which has no conditions. Writing them would only
     /// wake every watcher.
     conditions_unsupported: AtomicBool,
@@ -41,7 +41,7 @@ pub(crate) struct Context {
 
 /// Status fields that a field manager applies to a `Backup` along with its condition.
 #[derive(Default)]
-pub(crate) struct OtherFields {
+pub(crate) struct ExtraStatusFields {
     pub(crate) values: Map<String, Value>,
     /// Whether to write them even if the condition is unchanged.
     pub(crate) have_changed: bool,
@@ -50,12 +50,12 @@ pub(crate) struct OtherFields {
 impl Context {
     pub(crate) fn new(
         client: Client,
-        options: Options,
+        options: OperatorOptions,
         cluster: ClusterInfo,
         lease: Arc<Lease>,
-        state: Arc<SharedState>,
+        state: Arc<SharedOperatorState>,
     ) -> Self {
-        let events = Events::new(&client, FIELD_MANAGER, &options.identity, "Reconcile");
+        let events = EventPublisher::new(&client, FIELD_MANAGER, &options.identity, "Reconcile");
         Context {
             client,
             options,
@@ -69,11 +69,11 @@ impl Context {
     }
 
     /// Returns what pods can read on nodes with this layout label, or with none.
-    pub(crate) fn access(&self, cache: &Cache, label: Option<NodeLayout>) -> Access {
+    pub(crate) fn access(&self, cache: &Cache, label: Option<NodeLayout>) -> HostAccess {
         let layout = label.or(self.options.layout);
         let layout = layout.unwrap_or(self.cluster.layout);
         let etcd_has_a_user = self.cluster.etcd_has_a_user || cache.has_hardened_node();
-        Access::new(layout, label.is_some(), etcd_has_a_user)
+        HostAccess::new(layout, label.is_some(), etcd_has_a_user)
     }
 
     /// Sends a write request if this replica holds the lease. All writes use this function.
@@ -132,7 +132,7 @@ impl Context {
         backup: &Backup,
         manager: &str,
         update: &ConditionUpdate,
-        others: OtherFields,
+        others: ExtraStatusFields,
     ) -> Result<(), kube::Error> {
         let conditions = backup.status.iter().flat_map(|status| &status.conditions);
         let before = find_condition(conditions, update.type_.name());

@@ -27,7 +27,7 @@ impl FakeApiServer {
     }
 
     /// Returns the method and path of every request so far.
-    pub(crate) fn asked(&self) -> Vec<String> {
+    pub(crate) fn requests(&self) -> Vec<String> {
         self.asked.lock().unwrap().clone()
     }
 }

@@ -1,19 +1,19 @@
 //! Defines the operator's options and controller names.
 
-use cluster_api::annotations::placement::Storage;
+use cluster_api::annotations::placement::StorageMode;
 use platform::NodeLayout;
 use std::collections::BTreeSet;
 
 /// The settings from the flags of `etcd-lifeboat operator`.
 #[derive(Debug, Clone)]
-pub struct Options {
+pub struct OperatorOptions {
     /// The image of the pods that the operator creates.
     pub image: String,
     /// Whether the feature gate `AutomatedEtcdBackup` is on.
     pub automated_backup: bool,
     /// The name of this replica in the Lease.
     pub identity: String,
-    pub controllers: Controllers,
+    pub controllers: ControllerSet,
     /// The node layout, or `None` to derive it from the platform.
     pub layout: Option<NodeLayout>,
     /// Additional host directories to mount for the control-plane archive.
@@ -21,7 +21,7 @@ pub struct Options {
     /// Additional flags for the backup servers, for tests.
     pub server_flags: Vec<String>,
     /// Where backups are stored unless an annotation overrides it.
-    pub storage: Storage,
+    pub storage: StorageMode,
     /// Whether the backup servers also serve metrics over TLS.
     pub secure_metrics: bool,
     /// Additional flags for the pods that copy backups to volumes, for tests.
@@ -45,14 +45,14 @@ pub(crate) const FRESHNESS: &str = "freshness";
 
 /// A set of controller names.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Controllers(BTreeSet<&'static str>);
+pub struct ControllerSet(BTreeSet<&'static str>);
 
 /// A name in the list of controllers is unknown.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct UnknownController(String);
 
-impl Controllers {
+impl ControllerSet {
     /// The names of all controllers, as used in `--controllers`, logs and metrics.
     pub const NAMES: [&'static str; 6] = [
         DEFAULT_BACKUP,
@@ -65,7 +65,7 @@ impl Controllers {
 
     #[must_use]
     pub fn all() -> Self {
-        Controllers(Self::NAMES.into_iter().collect())
+        ControllerSet(Self::NAMES.into_iter().collect())
     }
 
     /// Parses a list as kube-controller-manager does: `*` enables all, and `-NAME` disables one.
@@ -93,10 +93,10 @@ impl Controllers {
                 }
             }
         }
-        Ok(Controllers(&chosen - &without))
+        Ok(ControllerSet(&chosen - &without))
     }
 
-    pub(crate) fn has(&self, name: &str) -> bool {
+    pub(crate) fn contains(&self, name: &str) -> bool {
         self.0.contains(name)
     }
 }
@@ -106,9 +106,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn controllers_are_chosen_as_kubernetes_own_are() {
-        let chosen = |list| Controllers::parse(list).map(|chosen| chosen.0);
-        assert_eq!(chosen("*"), Ok(Controllers::all().0));
+    fn parses_controller_manager_syntax() {
+        let chosen = |list| ControllerSet::parse(list).map(|chosen| chosen.0);
+        assert_eq!(chosen("*"), Ok(ControllerSet::all().0));
         assert_eq!(chosen("*,-freshness").map(|chosen| chosen.len()), Ok(5));
         assert_eq!(
             chosen("backup, backup-removal").map(|chosen| chosen.len()),

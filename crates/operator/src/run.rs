@@ -8,9 +8,9 @@ use crate::controllers::{
 };
 use crate::controllers::{crd_problems, mirrored_backups};
 use crate::install::crds;
-use crate::options::{self, Options};
-use crate::state::SharedState;
-use cluster_api::api_group::Group;
+use crate::options::{self, OperatorOptions};
+use crate::state::SharedOperatorState;
+use cluster_api::api_group::ApiGroup;
 use cluster_client::api_error_message;
 use cluster_client::cluster_info;
 use cluster_client::cluster_info::ClusterInfo;
@@ -36,8 +36,8 @@ pub enum OperatorError {
 }
 
 /// Delay before the first retry of a request. It doubles with each retry.
-const FIRST_RETRY: Duration = Duration::from_secs(1);
-const LONGEST_RETRY: Duration = Duration::from_secs(15);
+const INITIAL_RETRY_DELAY: Duration = Duration::from_secs(1);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(15);
 /// How often a standby installation checks whether the active one is still installed.
 const OTHER_OPERATOR_INTERVAL: Duration = Duration::from_secs(15);
 
@@ -47,7 +47,7 @@ async fn retry_until_success<T, F>(what: &str, attempt: impl Fn() -> F) -> T
 where
     F: Future<Output = Result<T, kube::Error>>,
 {
-    let mut delay = FIRST_RETRY;
+    let mut delay = INITIAL_RETRY_DELAY;
     let mut reported = String::new();
     loop {
         let problem = match attempt().await {
@@ -59,12 +59,12 @@ where
             reported = problem;
         }
         tokio::time::sleep(delay).await;
-        delay = (delay * 2).min(LONGEST_RETRY);
+        delay = (delay * 2).min(MAX_RETRY_DELAY);
     }
 }
 
 /// Waits until a task panics, ignoring tasks that finish normally.
-async fn first_bug(tasks: &mut JoinSet<()>) {
+async fn wait_for_panic(tasks: &mut JoinSet<()>) {
     loop {
         match tasks.join_next().await {
             Some(Ok(())) => {}
@@ -78,8 +78,8 @@ async fn first_bug(tasks: &mut JoinSet<()>) {
 /// stops. The caller must then exit. After `stop`, another replica can take the lease immediately.
 pub async fn run(
     client: Client,
-    options: Options,
-    state: Arc<SharedState>,
+    options: OperatorOptions,
+    state: Arc<SharedOperatorState>,
     stop: impl Future<Output = ()>,
 ) -> Result<(), OperatorError> {
     let mut stop = pin!(stop);
@@ -103,7 +103,7 @@ pub async fn run(
 
 /// Reads the cluster's properties, first waiting until any operator that is active in another
 /// namespace has been uninstalled.
-async fn wait_for_turn(client: &Client) -> ClusterInfo {
+async fn wait_until_active_installation(client: &Client) -> ClusterInfo {
     let mut is_reported = false;
     loop {
         let cluster = retry_until_success("read the cluster configuration", || {
@@ -120,7 +120,7 @@ async fn wait_for_turn(client: &Client) -> ClusterInfo {
         if !is_reported {
             tracing::warn!(
                 "{}",
-                operator_namespace::second_operator(&cluster.namespace, own)
+                operator_namespace::second_operator_message(&cluster.namespace, own)
             );
             is_reported = true;
         }
@@ -130,9 +130,9 @@ async fn wait_for_turn(client: &Client) -> ClusterInfo {
 
 async fn wait_for_lease(
     client: &Client,
-    options: &Options,
+    options: &OperatorOptions,
 ) -> Result<(ClusterInfo, Arc<Lease>), OperatorError> {
-    let cluster = wait_for_turn(client).await;
+    let cluster = wait_until_active_installation(client).await;
     tracing::info!(
         namespace = cluster.namespace,
         platform = cluster.platform.name(),
@@ -142,7 +142,7 @@ async fn wait_for_lease(
     let namespace = || crds::create_namespace(client, &cluster.namespace);
     retry_until_success("create the namespace", namespace).await;
     if cluster.external {
-        tracing::warn!("{}", cluster_info::EXTERNAL_CONTROL_PLANE);
+        tracing::warn!("{}", cluster_info::EXTERNAL_CONTROL_PLANE_MESSAGE);
         return pending().await;
     }
     let lease = Lease::acquire(client, &cluster.namespace, &options.identity, cluster.group).await;
@@ -161,13 +161,13 @@ async fn run_controllers(context: Arc<Context>) -> Result<(), OperatorError> {
     retry_until_success("create the CRDs", apply).await;
     let restore = || saved_backups::restore(&context);
     retry_until_success("recreate Backups from their saved settings", restore).await;
-    let is_own_group = context.cluster.group == Group::Lifeboat;
+    let is_own_group = context.cluster.group == ApiGroup::Lifeboat;
     if is_own_group {
         let mark = || context.write(crds::mark_own_group(&context.client));
         retry_until_success("mark the API group as in use", mark).await;
     }
     let chosen = context.options.controllers.clone();
-    let evaluates = chosen.has(options::FRESHNESS);
+    let evaluates = chosen.contains(options::FRESHNESS);
     context.state.update(|state| state.evaluates = evaluates);
     // Aborted with the lease, like the controllers.
     let mut watches = JoinSet::new();
@@ -185,20 +185,20 @@ async fn run_controllers(context: Arc<Context>) -> Result<(), OperatorError> {
     if is_own_group && context.cluster.platform == Platform::OpenShift {
         tasks.spawn(mirrored_backups::run(context.clone(), cache.clone()));
     }
-    if chosen.has(options::DEFAULT_BACKUP) {
+    if chosen.contains(options::DEFAULT_BACKUP) {
         tasks.spawn(default_backup::run(context.clone(), cache.clone()));
     }
-    if chosen.has(options::PERIODIC_BACKUP) {
+    if chosen.contains(options::PERIODIC_BACKUP) {
         tasks.spawn(periodic_backup::run(context.clone(), cache.clone()));
     }
     let requests = context.cluster.api_problems.etcd_backup.is_none();
-    if requests && chosen.has(options::ETCD_BACKUP) {
+    if requests && chosen.contains(options::ETCD_BACKUP) {
         tasks.spawn(etcd_backup::run(context.clone(), cache.clone()));
     }
-    if requests && chosen.has(options::BACKUP_REMOVAL) {
+    if requests && chosen.contains(options::BACKUP_REMOVAL) {
         tasks.spawn(backup_removal::run(context.clone(), cache.clone()));
     }
-    if chosen.has(options::VOLUMES) {
+    if chosen.contains(options::VOLUMES) {
         tasks.spawn(volumes::run(context.clone(), cache.clone()));
     }
     if evaluates {
@@ -210,7 +210,7 @@ async fn run_controllers(context: Arc<Context>) -> Result<(), OperatorError> {
     // Controllers never finish normally, and a panicked watch would leave them with a stale cache.
     tokio::select! {
         _ = tasks.join_next() => {}
-        () = first_bug(&mut watches) => {}
+        () = wait_for_panic(&mut watches) => {}
     }
     Ok(())
 }

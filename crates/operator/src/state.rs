@@ -14,7 +14,7 @@ pub struct BackupState {
 
 /// The state of a control-plane node at the last evaluation.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NodeState {
+pub struct EvaluatedNode {
     /// Whether the node has an etcd member to back up.
     pub applicable: bool,
     /// Whether the newest verified backup is up to date.
@@ -32,7 +32,7 @@ pub struct OperatorState {
     pub opted_out: bool,
     pub backups: BTreeMap<String, BackupState>,
     /// Control-plane nodes by name, at the last evaluation. Empty if no node needs backups.
-    pub nodes: BTreeMap<String, NodeState>,
+    pub nodes: BTreeMap<String, EvaluatedNode>,
     /// Number of `EtcdBackup`s by condition.
     pub requests: BTreeMap<&'static str, u64>,
     /// Whether each node's backups are being copied to its volume. Empty if volumes are disabled.
@@ -51,9 +51,9 @@ pub struct OperatorState {
 
 /// The state that controllers write and metrics read.
 #[derive(Debug, Default)]
-pub struct SharedState(Mutex<OperatorState>);
+pub struct SharedOperatorState(Mutex<OperatorState>);
 
-impl SharedState {
+impl SharedOperatorState {
     fn lock(&self) -> MutexGuard<'_, OperatorState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

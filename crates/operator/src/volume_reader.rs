@@ -1,12 +1,15 @@
 //! Manages a temporary pod that reads the backup volume of a lost node.
 
-use crate::objects::pod::{not_on_node, restricted, runtime_seccomp, taints_of_a_node_in_service};
+use crate::objects::pod::{
+    exclude_node_affinity, in_service_tolerations, restricted_security_context, runtime_seccomp,
+};
 use crate::objects::volume_set::volume_claim_name;
 use cluster_client::api_error_message;
 use cluster_client::lenient;
 use cluster_client::lenient::Lenient;
 use cluster_client::names::{
-    AGENT_ACCOUNT, DAEMON_SET, NODE_ANNOTATION, SERVER_APP, VOLUME, VOLUME_CONTAINER, VOLUME_MOUNT,
+    AGENT_ACCOUNT, BACKUP_VOLUME, NODE_ANNOTATION, SERVER_APP, SERVER_DAEMON_SET, VOLUME_CONTAINER,
+    VOLUME_MOUNT,
 };
 use cluster_client::pods::problems::pod_problem;
 use cluster_client::pods::servers::ServerPod;
@@ -24,14 +27,14 @@ use std::time::{Duration, Instant};
 pub(crate) const APP: &str = "etcd-backup-volume-reader";
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 /// A volume may have to be detached from the lost node first.
-const RUNS_WITHIN: Duration = Duration::from_secs(180);
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(180);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The pod's lifetime, in case its creator fails to delete it. This also limits an export.
-const ENDS_AFTER_S: i64 = 3 * 3600;
+const POD_DEADLINE_S: i64 = 3 * 3600;
 
 /// Returns the name of a node's PersistentVolumeClaim, if it exists. The node annotation must match
 /// too, because the user may give the node name in its dotless form from the claim's name.
-pub(crate) async fn volume_of(
+pub(crate) async fn find_claim(
     client: &Client,
     namespace: &str,
     node: &str,
@@ -47,7 +50,10 @@ pub(crate) async fn volume_of(
 }
 
 /// Returns why a node may still be using its volume, or `None` if the node is fenced.
-pub(crate) async fn not_fenced(client: &Client, node: &str) -> Result<Option<String>, kube::Error> {
+pub(crate) async fn unfenced_reason(
+    client: &Client,
+    node: &str,
+) -> Result<Option<String>, kube::Error> {
     let nodes: Api<Lenient<Node>> = Api::all(client.clone());
     let Some(found) = lenient::get(&nodes, node).await? else {
         return Ok(None);
@@ -84,14 +90,14 @@ pub(crate) async fn create(
     let (sets, _) = lenient::list(&sets, &of_servers).await.map_err(failed)?;
     let set = sets
         .iter()
-        .find(|set| set.name_any().starts_with(DAEMON_SET));
+        .find(|set| set.name_any().starts_with(SERVER_DAEMON_SET));
     let image = set.and_then(|set| {
         let pod = set.spec.as_ref()?.template.spec.as_ref()?;
         pod.containers.first()?.image.clone()
     });
     let image = image.ok_or_else(|| {
         ReaderError(format!(
-            "cannot determine the image for the volume reader pod: DaemonSet {DAEMON_SET} \
+            "cannot determine the image for the volume reader pod: DaemonSet {SERVER_DAEMON_SET} \
              not found in namespace {namespace}"
         ))
     })?;
@@ -106,10 +112,13 @@ pub(crate) async fn create(
     })
 }
 
-pub(crate) async fn wait_until_it_runs(client: &Client, pod: &ServerPod) -> Result<(), ReaderError> {
+pub(crate) async fn wait_until_running(
+    client: &Client,
+    pod: &ServerPod,
+) -> Result<(), ReaderError> {
     let pods: Api<Pod> = Api::namespaced(client.clone(), &pod.namespace);
     let name = &pod.name;
-    let deadline = Instant::now() + RUNS_WITHIN;
+    let deadline = Instant::now() + STARTUP_TIMEOUT;
     loop {
         let found = pods.get_opt(name).await;
         let found = found.map_err(|error| ReaderError(api_error_message(&error)))?;
@@ -128,11 +137,11 @@ pub(crate) async fn wait_until_it_runs(client: &Client, pod: &ServerPod) -> Resu
                  PersistentVolume uses node-local storage, it cannot be mounted on another node"
             )));
         }
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Deletes the pod. Errors are ignored, because the pod exits after `ENDS_AFTER_S` anyway.
+/// Deletes the pod. Errors are ignored, because the pod exits after `POD_DEADLINE_S` anyway.
 pub(crate) async fn delete(client: &Client, pod: &ServerPod) {
     let pods: Api<Pod> = Api::namespaced(client.clone(), &pod.namespace);
     let _ = pods.delete(&pod.name, &DeleteParams::default()).await;
@@ -148,9 +157,9 @@ pub(crate) fn pod(image: &str, pvc: &str, lost: &str) -> Pod {
         },
         spec: Some(PodSpec {
             restart_policy: Some("Never".into()),
-            active_deadline_seconds: Some(ENDS_AFTER_S),
-            tolerations: Some(taints_of_a_node_in_service()),
-            affinity: Some(not_on_node(lost)),
+            active_deadline_seconds: Some(POD_DEADLINE_S),
+            tolerations: Some(in_service_tolerations()),
+            affinity: Some(exclude_node_affinity(lost)),
             // The account is only used for its pull secrets.
             service_account_name: Some(AGENT_ACCOUNT.into()),
             automount_service_account_token: Some(false),
@@ -167,9 +176,9 @@ pub(crate) fn pod(image: &str, pvc: &str, lost: &str) -> Pod {
                     "--enabled=false".into(),
                     format!("--backup-path={VOLUME_MOUNT}"),
                 ]),
-                security_context: Some(restricted(&[])),
+                security_context: Some(restricted_security_context(&[])),
                 volume_mounts: Some(vec![VolumeMount {
-                    name: VOLUME.into(),
+                    name: BACKUP_VOLUME.into(),
                     mount_path: VOLUME_MOUNT.into(),
                     read_only: Some(true),
                     ..VolumeMount::default()
@@ -177,7 +186,7 @@ pub(crate) fn pod(image: &str, pvc: &str, lost: &str) -> Pod {
                 ..Container::default()
             }],
             volumes: Some(vec![Volume {
-                name: VOLUME.into(),
+                name: BACKUP_VOLUME.into(),
                 persistent_volume_claim: Some(PersistentVolumeClaimVolumeSource {
                     claim_name: pvc.into(),
                     ..PersistentVolumeClaimVolumeSource::default()

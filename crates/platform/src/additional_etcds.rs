@@ -7,7 +7,7 @@ use serde::Serialize;
 
 /// An etcd cluster other than the API server's main one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct OtherEtcd {
+pub struct AdditionalEtcd {
     /// Derived from the stored resource, such as `events`. Only letters, digits and dashes.
     pub name: String,
     /// The endpoints of all members, including this node's if it has one.
@@ -23,24 +23,27 @@ pub struct OtherEtcd {
 
 /// Parses `--etcd-servers-overrides` (`GROUP/RESOURCE#SERVER;SERVER,…`) into clusters and problems.
 /// Resources with the same servers form one cluster, named after the first.
-pub(super) fn overrides(value: &str, main: &[String]) -> (Vec<(String, Vec<String>)>, Vec<String>) {
+pub(super) fn parse_overrides(
+    value: &str,
+    main: &[String],
+) -> (Vec<(String, Vec<String>)>, Vec<String>) {
     /// Far more than any handwritten list has.
-    const MOST: usize = 64;
+    const MAX_OVERRIDES: usize = 64;
     let mut etcds: Vec<(String, Vec<String>)> = Vec::new();
     let mut problems = Vec::new();
     let mut parts = value
         .split(',')
         .map(str::trim)
         .filter(|part| !part.is_empty());
-    for part in parts.by_ref().take(MOST) {
+    for part in parts.by_ref().take(MAX_OVERRIDES) {
         let name = part.split_once('#').and_then(|(resource, servers)| {
-            let name = name_of(resource)?;
-            Some((name, servers_of(servers, ';')))
+            let name = name_for_resource(resource)?;
+            Some((name, parse_servers(servers, ';')))
         });
         match name {
             Some((name, servers)) if !servers.is_empty() => {
-                let is_main = same(&servers, main);
-                if !is_main && !etcds.iter().any(|(_, known)| same(known, &servers)) {
+                let is_main = same_servers(&servers, main);
+                if !is_main && !etcds.iter().any(|(_, known)| same_servers(known, &servers)) {
                     etcds.push((name, servers));
                 }
             }
@@ -52,14 +55,14 @@ pub(super) fn overrides(value: &str, main: &[String]) -> (Vec<(String, Vec<Strin
     }
     if parts.next().is_some() {
         problems.push(format!(
-            "--etcd-servers-overrides has more than {MOST} entries; etcd clusters beyond \
+            "--etcd-servers-overrides has more than {MAX_OVERRIDES} entries; etcd clusters beyond \
              that limit are not backed up"
         ));
     }
     (etcds, problems)
 }
 
-pub(super) fn servers_of(list: &str, separator: char) -> Vec<String> {
+pub(super) fn parse_servers(list: &str, separator: char) -> Vec<String> {
     let servers = list.split(separator).map(str::trim);
     let is_url = |server: &&str| server.starts_with("http://") || server.starts_with("https://");
     servers
@@ -68,7 +71,7 @@ pub(super) fn servers_of(list: &str, separator: char) -> Vec<String> {
         .collect()
 }
 
-fn same(one: &[String], other: &[String]) -> bool {
+fn same_servers(one: &[String], other: &[String]) -> bool {
     let sorted = |list: &[String]| {
         let mut list = list.to_vec();
         list.sort();
@@ -79,7 +82,7 @@ fn same(one: &[String], other: &[String]) -> bool {
 
 /// Converts a resource to a directory name: `/events` becomes `events`, and `apps/deployments`
 /// becomes `apps-deployments`.
-fn name_of(resource: &str) -> Option<String> {
+fn name_for_resource(resource: &str) -> Option<String> {
     const MAX_CHARS: usize = 63;
     let name = resource.trim_start_matches('/').replace(['/', '.'], "-");
     let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
@@ -92,9 +95,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_set_of_servers_beside_the_main_one_is_an_etcd_of_its_own() {
-        let main = servers_of("https://127.0.0.1:2379", ',');
-        let (etcds, problems) = overrides(
+    fn each_distinct_server_set_is_a_cluster() {
+        let main = parse_servers("https://127.0.0.1:2379", ',');
+        let (etcds, problems) = parse_overrides(
             "/events#https://10.0.0.1:2383;https://127.0.0.1:2383/,coordination.k8s.io/leases#http://127.0.0.1:9,\
              events.k8s.io/events#https://127.0.0.1:2383;https://10.0.0.1:2383,/pods#https://127.0.0.1:2379",
             &main,
@@ -114,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_an_override_is_reported_and_is_no_path() {
+    fn invalid_overrides_are_reported() {
         for value in [
             "events",
             "/events#",
@@ -124,11 +127,11 @@ mod tests {
             "/a b#https://a:1",
             "/events#ftp://a:1",
         ] {
-            let (etcds, problems) = overrides(value, &[]);
+            let (etcds, problems) = parse_overrides(value, &[]);
             assert_eq!(etcds, [], "{value}");
             assert_eq!(problems.len(), 1, "{value}: {problems:?}");
         }
-        let (etcds, problems) = overrides(&"/e#https://a:1,".repeat(100), &[]);
+        let (etcds, problems) = parse_overrides(&"/e#https://a:1,".repeat(100), &[]);
         assert_eq!((etcds.len(), problems.len()), (1, 1));
     }
 }

@@ -4,18 +4,18 @@
 //! go stale with each Kubernetes release. A file that is not visible here is reported as missing.
 //! For operating system files that is only a warning, so a CA bundle raises no alert.
 
-use super::node_files::{NodeFiles, not_yaml, parent, plain};
+use super::node_files::{NodeFiles, describe_yaml_error, normalize_path, parent};
 use super::static_pod::StaticPod;
-use crate::additional_etcds::{OtherEtcd, overrides, servers_of};
-use crate::etcd_settings::{Settings, flags};
-use kubernetes_objects::or_default;
+use crate::additional_etcds::{AdditionalEtcd, parse_overrides, parse_servers};
+use crate::etcd_settings::{FlagSettings, parse_flags};
+use kubernetes_objects::null_as_default;
 use serde::Deserialize;
 
 const CONTAINER: &str = "kube-apiserver";
 const ENCRYPTION: &str = "encryption-provider-config";
 const ADMISSION: &str = "admission-control-config-file";
 /// Flags whose values start with a slash but are not input files.
-const OTHER_FLAGS: [&str; 7] = [
+const NON_FILE_FLAGS: [&str; 7] = [
     "audit-log-path",
     "authorization-always-allow-paths",
     "cert-dir",
@@ -25,7 +25,7 @@ const OTHER_FLAGS: [&str; 7] = [
     "log-file",
 ];
 /// Directories that operating system packages populate.
-const OF_THE_SYSTEM: [&str; 5] = [
+const SYSTEM_DIRS: [&str; 5] = [
     "/etc/ssl/certs",
     "/etc/pki",
     "/etc/ca-certificates",
@@ -34,17 +34,17 @@ const OF_THE_SYSTEM: [&str; 5] = [
 ];
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct ReferredFile {
+pub(super) struct ReferencedFile {
     /// The path on the node.
     pub(super) path: String,
     /// The flag, without dashes.
     pub(super) flag: String,
 }
 
-impl ReferredFile {
+impl ReferencedFile {
     /// Returns whether the operating system provides the file, so that a new machine has it too.
-    pub(super) fn is_of_the_system(&self) -> bool {
-        OF_THE_SYSTEM.iter().any(|dir| {
+    pub(super) fn is_system_file(&self) -> bool {
+        SYSTEM_DIRS.iter().any(|dir| {
             let rest = self.path.strip_prefix(dir);
             rest.is_some_and(|rest| rest.starts_with('/'))
         })
@@ -53,11 +53,11 @@ impl ReferredFile {
 
 /// The configuration of a node's API server.
 #[derive(Debug, Default)]
-pub(super) struct ApiServer {
-    pub(super) files: Vec<ReferredFile>,
+pub(super) struct ApiServerConfig {
+    pub(super) files: Vec<ReferencedFile>,
     /// The path of the encryption configuration.
     pub(super) encryption: Option<String>,
-    pub(super) etcds: Vec<OtherEtcd>,
+    pub(super) etcds: Vec<AdditionalEtcd>,
     /// Taken from the image tag.
     pub(super) version: Option<String>,
     pub(super) problems: Vec<String>,
@@ -68,49 +68,54 @@ fn is_version(tag: &&str) -> bool {
     number.starts_with(|first: char| first.is_ascii_digit())
 }
 
-impl ApiServer {
+impl ApiServerConfig {
     /// Reads the static pod manifest, if it exists.
-    pub(super) fn in_pod(files: &dyn NodeFiles, manifest: &str) -> Self {
+    pub(super) fn from_manifest(files: &dyn NodeFiles, manifest: &str) -> Self {
         let text = match files.read(manifest) {
             Ok(Some(text)) => text,
-            Ok(None) => return ApiServer::default(),
-            Err(error) => return ApiServer::unknown(manifest, &error.to_string()),
+            Ok(None) => return ApiServerConfig::default(),
+            Err(error) => return ApiServerConfig::unknown(manifest, &error.to_string()),
         };
-        match StaticPod::read(&text, CONTAINER) {
-            Ok(pod) => ApiServer {
+        match StaticPod::parse(&text, CONTAINER) {
+            Ok(pod) => ApiServerConfig {
                 version: pod.image_tag().filter(is_version).map(String::from),
-                ..Self::with_flags(manifest, &pod.words(), &|path| pod.on_node(path), files)
+                ..Self::from_flags(
+                    manifest,
+                    &pod.command_line(),
+                    &|path| pod.host_path(path),
+                    files,
+                )
             },
-            Err(problem) => ApiServer::unknown(manifest, &problem.0),
+            Err(problem) => ApiServerConfig::unknown(manifest, &problem.0),
         }
     }
 
     fn unknown(manifest: &str, problem: &str) -> Self {
-        ApiServer {
+        ApiServerConfig {
             problems: vec![format!(
                 "cannot determine which files kube-apiserver uses: {manifest}: {problem}"
             )],
-            ..ApiServer::default()
+            ..ApiServerConfig::default()
         }
     }
 
     /// Reads the command line `words`, which came from the file `found_in`.
-    pub(super) fn with_flags(
+    pub(super) fn from_flags(
         found_in: &str,
         words: &[String],
         on_node: &dyn Fn(&str) -> String,
         files: &dyn NodeFiles,
     ) -> Self {
-        let mut server = ApiServer::default();
+        let mut server = ApiServerConfig::default();
         let mut admission = None;
-        for (flag, value) in flags(words) {
-            if OTHER_FLAGS.contains(&flag.as_str()) {
+        for (flag, value) in parse_flags(words) {
+            if NON_FILE_FLAGS.contains(&flag.as_str()) {
                 continue;
             }
             // The value can have the form `CERT,KEY:NAMES`.
             let paths = value.split(':').next().unwrap_or_default().split(',');
             for path in paths.filter(|path| path.starts_with('/')) {
-                let inside = plain(path);
+                let inside = normalize_path(path);
                 let path = on_node(&inside);
                 if flag == ENCRYPTION {
                     server.encryption = Some(path.clone());
@@ -120,7 +125,7 @@ impl ApiServer {
                     admission = Some(inside);
                 }
                 let flag = flag.clone();
-                let file = ReferredFile { path, flag };
+                let file = ReferencedFile { path, flag };
                 if !server.files.contains(&file) {
                     server.files.push(file);
                 }
@@ -129,18 +134,23 @@ impl ApiServer {
         if let Some(path) = admission {
             server.add_plugins(&path, on_node, files);
         }
-        server.add_etcds(found_in, &Settings::from_words(words), on_node);
+        server.add_etcds(found_in, &FlagSettings::from_words(words), on_node);
         server
     }
 
-    fn add_etcds(&mut self, found_in: &str, flags: &Settings, on_node: &dyn Fn(&str) -> String) {
+    fn add_etcds(
+        &mut self,
+        found_in: &str,
+        flags: &FlagSettings,
+        on_node: &dyn Fn(&str) -> String,
+    ) {
         let value = |name: &str| flags.get(name).map_or("", String::as_str);
-        let main = servers_of(value("etcd-servers"), ',');
-        let (etcds, problems) = overrides(value("etcd-servers-overrides"), &main);
-        let file = |name: &str| flags.get(name).map(|path| on_node(&plain(path)));
+        let main = parse_servers(value("etcd-servers"), ',');
+        let (etcds, problems) = parse_overrides(value("etcd-servers-overrides"), &main);
+        let file = |name: &str| flags.get(name).map(|path| on_node(&normalize_path(path)));
         self.etcds = etcds
             .into_iter()
-            .map(|(name, endpoints)| OtherEtcd {
+            .map(|(name, endpoints)| AdditionalEtcd {
                 name,
                 endpoints,
                 cacert: file("etcd-cafile"),
@@ -162,7 +172,7 @@ impl ApiServer {
     ) {
         #[derive(Deserialize)]
         struct Admission {
-            #[serde(default, deserialize_with = "or_default")]
+            #[serde(default, deserialize_with = "null_as_default")]
             plugins: Vec<Plugin>,
         }
         #[derive(Deserialize)]
@@ -178,7 +188,7 @@ impl ApiServer {
         let admission: Admission = match serde_saphyr::from_str(&text) {
             Ok(admission) => admission,
             Err(error) => {
-                let problem = format!("{config}: {}", not_yaml(&error));
+                let problem = format!("{config}: {}", describe_yaml_error(&error));
                 return self.problems.push(problem);
             }
         };
@@ -188,13 +198,13 @@ impl ApiServer {
             .filter_map(|plugin| plugin.path.filter(|path| !path.is_empty()))
         {
             let path = if path.starts_with('/') {
-                plain(&path)
+                normalize_path(&path)
             } else {
-                plain(&format!("{}/{path}", parent(config)))
+                normalize_path(&format!("{}/{path}", parent(config)))
             };
             let path = on_node(&path);
             let flag = ADMISSION.to_string();
-            self.files.push(ReferredFile { path, flag });
+            self.files.push(ReferencedFile { path, flag });
         }
     }
 }

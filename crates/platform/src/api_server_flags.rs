@@ -4,12 +4,12 @@
 //! Not every control-plane node has an etcd member, so the flags are compared with the node's
 //! addresses.
 
-use super::api_server::ApiServer;
-use super::kubeadm::{API_SERVER_MANIFEST, KUBELET};
+use super::api_server::ApiServerConfig;
+use super::kubeadm::{API_SERVER_MANIFEST, KUBELET_PATHS};
 use super::node_files::{NodeFiles, parent};
 use super::static_pod::StaticPod;
-use crate::additional_etcds::servers_of;
-use crate::located_etcd::{FoundEtcd, FoundMember, Platform, PlatformError, read};
+use crate::additional_etcds::parse_servers;
+use crate::located_etcd::{LocatedEtcd, MemberCandidate, Platform, PlatformError, read_node_file};
 
 const CONFIG_DIR: &str = "/etc/kubernetes";
 pub(super) const KUBESPRAY_CERTIFICATES: &str = "/etc/ssl/etcd/";
@@ -19,14 +19,14 @@ const DATA_DIR: &str = "/var/lib/etcd";
 pub(super) fn find(
     files: &dyn NodeFiles,
     is_here: &dyn Fn(&str) -> bool,
-) -> Result<Option<FoundEtcd>, PlatformError> {
-    let Some(manifest) = read(files, API_SERVER_MANIFEST)? else {
+) -> Result<Option<LocatedEtcd>, PlatformError> {
+    let Some(manifest) = read_node_file(files, API_SERVER_MANIFEST)? else {
         return Ok(None);
     };
     let incomplete = PlatformError::incomplete(API_SERVER_MANIFEST);
-    let pod = StaticPod::read(&manifest, "kube-apiserver").map_err(|error| incomplete(error.0))?;
+    let pod = StaticPod::parse(&manifest, "kube-apiserver").map_err(|error| incomplete(error.0))?;
     let flags = pod.settings();
-    let servers = servers_of(flags.get("etcd-servers").map_or("", String::as_str), ',');
+    let servers = parse_servers(flags.get("etcd-servers").map_or("", String::as_str), ',');
     if servers.is_empty() {
         return Ok(None);
     }
@@ -36,14 +36,17 @@ pub(super) fn find(
             servers.join(", ")
         )));
     };
-    let file = |name: &str| flags.get(name).map(|path| pod.on_node(path));
+    let file = |name: &str| flags.get(name).map(|path| pod.host_path(path));
     let ca = file("etcd-cafile");
     let certificates = ca.as_deref().map(|ca| parent(ca).to_string());
     let is_kubespray = ca
         .as_deref()
         .is_some_and(|ca| ca.starts_with(KUBESPRAY_CERTIFICATES));
-    let resources = [CONFIG_DIR].into_iter().chain(KUBELET).map(String::from);
-    let member = FoundMember {
+    let resources = [CONFIG_DIR]
+        .into_iter()
+        .chain(KUBELET_PATHS)
+        .map(String::from);
+    let member = MemberCandidate {
         platform: match is_kubespray {
             true => Platform::Kubespray,
             false => Platform::Systemd,
@@ -59,8 +62,8 @@ pub(super) fn find(
             .exists(&format!("{DATA_DIR}/member"))
             .then(|| DATA_DIR.into()),
         resources: resources.chain(certificates).collect(),
-        api_server: ApiServer::in_pod(files, API_SERVER_MANIFEST),
+        api_server: ApiServerConfig::from_manifest(files, API_SERVER_MANIFEST),
         files,
     };
-    member.complete().map(Some)
+    member.resolve().map(Some)
 }

@@ -7,15 +7,15 @@
 use super::microshift;
 use super::node_files::{InvalidDefinition, NodeFiles};
 use super::static_pod::StaticPod;
-use super::systemd::Service;
-use crate::etcd_settings::Settings;
+use super::systemd::EtcdService;
+use crate::etcd_settings::FlagSettings;
 use crate::etcd_version::EtcdVersion;
-use crate::located_etcd::{Platform, PlatformError, read};
-use crate::platforms::RestoredBy;
+use crate::located_etcd::{Platform, PlatformError, read_node_file};
+use crate::platforms::RestoreMethod;
 use serde::{Deserialize, Serialize};
 
 /// kubeadm's static pod manifest directory.
-pub const MANIFESTS: &str = "/etc/kubernetes/manifests";
+pub const MANIFESTS_DIR: &str = "/etc/kubernetes/manifests";
 
 /// A control-plane component that is stopped during a restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -50,7 +50,7 @@ impl Component {
 
 /// The mechanism that starts a component.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum StartedBy {
+pub enum ComponentLauncher {
     /// The kubelet, from the manifest with this file name.
     #[serde(rename = "file")]
     Manifest(String),
@@ -61,9 +61,9 @@ pub enum StartedBy {
 
 /// A component as it is configured on this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Part {
+pub struct ComponentInstance {
     pub component: Component,
-    pub started_by: StartedBy,
+    pub started_by: ComponentLauncher,
     pub command: Vec<String>,
     pub image: Option<String>,
     pub image_tag: Option<String>,
@@ -72,14 +72,14 @@ pub struct Part {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ControlPlane {
     /// The components that are present, in startup order.
-    pub parts: Vec<Part>,
-    pub member: OwnMember,
-    pub api_server: Option<OwnApiServer>,
+    pub parts: Vec<ComponentInstance>,
+    pub member: LocalMember,
+    pub api_server: Option<LocalApiServer>,
 }
 
 /// The node's etcd member, as configured in its manifest or service. Paths are host paths.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct OwnMember {
+pub struct LocalMember {
     pub name: String,
     /// Comma-separated.
     pub peer_urls: String,
@@ -93,16 +93,16 @@ pub struct OwnMember {
     /// The raw flag value.
     pub quota_backend_bytes: Option<String>,
     /// The certificate presented to clients.
-    pub certificate: Option<OwnCertificate>,
-    pub peer_certificate: Option<OwnCertificate>,
+    pub certificate: Option<ServerCertificate>,
+    pub peer_certificate: Option<ServerCertificate>,
 }
 
 /// The node's API server. Paths are host paths.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct OwnApiServer {
+pub struct LocalApiServer {
     pub url: String,
     /// The serving certificate, with the cluster CA.
-    pub certificate: Option<OwnCertificate>,
+    pub certificate: Option<ServerCertificate>,
     /// The cluster CA.
     pub ca_file: Option<String>,
     /// The kubelet client certificate and key, whose user may check the API server's readiness.
@@ -113,7 +113,7 @@ pub struct OwnApiServer {
 
 /// The host paths of a server certificate and its CA.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct OwnCertificate {
+pub struct ServerCertificate {
     pub file: String,
     pub ca_file: String,
 }
@@ -121,34 +121,38 @@ pub struct OwnCertificate {
 impl ControlPlane {
     /// Reads the control plane. Returns `None` if the node has no etcd, or if the platform's own
     /// tools restore it.
-    pub fn of(platform: Platform, files: &dyn NodeFiles) -> Result<Option<Self>, PlatformError> {
-        match platform.restored_by() {
-            Some(RestoredBy::Parts) => ControlPlane::read(files),
-            Some(RestoredBy::OneService) => ControlPlane::of_microshift(files),
-            Some(RestoredBy::ItsTools) | None => Ok(None),
+    pub fn for_platform(
+        platform: Platform,
+        files: &dyn NodeFiles,
+    ) -> Result<Option<Self>, PlatformError> {
+        match platform.restore_method() {
+            Some(RestoreMethod::Parts) => ControlPlane::read(files),
+            Some(RestoreMethod::OneService) => ControlPlane::from_microshift(files),
+            Some(RestoreMethod::ItsTools) | None => Ok(None),
         }
     }
 
     /// Reads the node's manifests and services. Returns `None` if it has no etcd.
     pub fn read(files: &dyn NodeFiles) -> Result<Option<Self>, PlatformError> {
         let (mut parts, mut member, mut api_server) = (Vec::new(), None, None);
-        for file in files.names(MANIFESTS) {
+        for file in files.list_dir(MANIFESTS_DIR) {
             if file.starts_with('.') {
                 continue;
             }
-            let path = format!("{MANIFESTS}/{file}");
+            let path = format!("{MANIFESTS_DIR}/{file}");
             let incomplete = PlatformError::incomplete(&path);
-            let Some(text) = read(files, &path)? else {
+            let Some(text) = read_node_file(files, &path)? else {
                 continue;
             };
             for component in Component::ALL {
                 // Skip files that do not define this component's pod.
-                let Ok(pod) = StaticPod::read(&text, component.name()) else {
+                let Ok(pod) = StaticPod::parse(&text, component.name()) else {
                     continue;
                 };
-                is_new(&parts, component, &path).map_err(|error| incomplete(error.0))?;
+                ensure_not_duplicate(&parts, component, &path)
+                    .map_err(|error| incomplete(error.0))?;
                 let settings = pod.settings();
-                let on_node = |path: &str| pod.on_node(path);
+                let on_node = |path: &str| pod.host_path(path);
                 match component {
                     Component::Etcd => {
                         let has_all = ["data-dir", "name", "initial-advertise-peer-urls"];
@@ -156,17 +160,17 @@ impl ControlPlane {
                         {
                             return Err(incomplete(format!("etcd's --{name} flag is not set")));
                         }
-                        member = OwnMember::of_settings(&settings, &on_node);
+                        member = LocalMember::from_settings(&settings, &on_node);
                     }
                     Component::KubeApiserver => {
-                        api_server = Some(OwnApiServer::of_settings(&settings, &on_node));
+                        api_server = Some(LocalApiServer::from_settings(&settings, &on_node));
                     }
                     _ => {}
                 }
-                parts.push(Part {
+                parts.push(ComponentInstance {
                     component,
-                    started_by: StartedBy::Manifest(file.clone()),
-                    command: pod.words(),
+                    started_by: ComponentLauncher::Manifest(file.clone()),
+                    command: pod.command_line(),
                     image: pod.image().map(ToString::to_string),
                     image_tag: pod.image_tag().map(ToString::to_string),
                 });
@@ -178,16 +182,16 @@ impl ControlPlane {
             if has_manifest && !is_enabled(files, component.name()) {
                 continue;
             }
-            let Some(service) = Service::of_unit(files, component.name())? else {
+            let Some(service) = EtcdService::from_unit(files, component.name())? else {
                 continue;
             };
             let path = service.found_in.first().map_or("", String::as_str);
             let incomplete = PlatformError::incomplete(path);
-            is_new(&parts, component, path).map_err(|error| incomplete(error.0))?;
+            ensure_not_duplicate(&parts, component, path).map_err(|error| incomplete(error.0))?;
             let on_node = |path: &str| path.to_string();
             match component {
                 Component::Etcd => {
-                    let found = OwnMember::of_settings(&service.settings, &on_node);
+                    let found = LocalMember::from_settings(&service.settings, &on_node);
                     let found = found
                         .ok_or_else(|| incomplete("etcd's --data-dir flag is not set".into()))?;
                     let dirs = [Some(&found.data_dir), found.wal_dir.as_ref()];
@@ -203,13 +207,13 @@ impl ControlPlane {
                     member = Some(found);
                 }
                 Component::KubeApiserver => {
-                    api_server = Some(OwnApiServer::of_settings(&service.settings, &on_node));
+                    api_server = Some(LocalApiServer::from_settings(&service.settings, &on_node));
                 }
                 _ => {}
             }
-            parts.push(Part {
+            parts.push(ComponentInstance {
                 component,
-                started_by: StartedBy::Unit(component.name().into()),
+                started_by: ComponentLauncher::Unit(component.name().into()),
                 command: service.command,
                 image: None,
                 image_tag: None,
@@ -220,7 +224,7 @@ impl ControlPlane {
             return Ok(None);
         };
         let etcd = parts.iter().find(|part| part.component == Component::Etcd);
-        member.version = etcd.and_then(|etcd| version_of_tag(etcd.image_tag.as_deref()?));
+        member.version = etcd.and_then(|etcd| parse_version_tag(etcd.image_tag.as_deref()?));
         Ok(Some(ControlPlane {
             parts,
             member,
@@ -229,13 +233,13 @@ impl ControlPlane {
     }
 
     /// Reads `MicroShift`'s control plane, which is a single service. Returns `None` without etcd.
-    fn of_microshift(files: &dyn NodeFiles) -> Result<Option<Self>, PlatformError> {
-        let Some(etcd) = microshift::etcd(files)? else {
+    fn from_microshift(files: &dyn NodeFiles) -> Result<Option<Self>, PlatformError> {
+        let Some(etcd) = microshift::read_etcd(files)? else {
             return Ok(None);
         };
-        let part = Part {
+        let part = ComponentInstance {
             component: Component::Etcd,
-            started_by: StartedBy::Unit(etcd.unit.into()),
+            started_by: ComponentLauncher::Unit(etcd.unit.into()),
             // The service's process is not etcd itself.
             command: Vec::new(),
             image: None,
@@ -243,25 +247,25 @@ impl ControlPlane {
         };
         Ok(Some(ControlPlane {
             parts: vec![part],
-            member: OwnMember::of_microshift(etcd),
+            member: LocalMember::from_microshift(etcd),
             api_server: None,
         }))
     }
 
     #[must_use]
-    pub fn part(&self, component: Component) -> Option<&Part> {
+    pub fn part(&self, component: Component) -> Option<&ComponentInstance> {
         let mut all = self.parts.iter();
         all.find(|part| part.component == component)
     }
 }
 
-impl StartedBy {
+impl ComponentLauncher {
     /// Returns the manifest path or unit name, for messages.
     #[must_use]
     pub fn name(&self) -> String {
         match self {
-            StartedBy::Manifest(file) => format!("{MANIFESTS}/{file}"),
-            StartedBy::Unit(unit) => format!("{unit}.service"),
+            ComponentLauncher::Manifest(file) => format!("{MANIFESTS_DIR}/{file}"),
+            ComponentLauncher::Unit(unit) => format!("{unit}.service"),
         }
     }
 }
@@ -274,15 +278,19 @@ fn is_enabled(files: &dyn NodeFiles, unit: &str) -> bool {
 }
 
 /// Fails if `parts` already has the component that `path` defines.
-fn is_new(parts: &[Part], component: Component, path: &str) -> Result<(), InvalidDefinition> {
+fn ensure_not_duplicate(
+    parts: &[ComponentInstance],
+    component: Component,
+    path: &str,
+) -> Result<(), InvalidDefinition> {
     let Some(twice) = parts.iter().find(|part| part.component == component) else {
         return Ok(());
     };
     let name = component.name();
     let other = twice.started_by.name();
     Err(InvalidDefinition(
-        match (&twice.started_by, path.starts_with(MANIFESTS)) {
-            (StartedBy::Manifest(_), true) => format!(
+        match (&twice.started_by, path.starts_with(MANIFESTS_DIR)) {
+            (ComponentLauncher::Manifest(_), true) => format!(
                 "{name} is also defined in {other}, and the kubelet reads both manifests. Keep \
              the correct one and move the other out of the manifests directory"
             ),
@@ -294,9 +302,9 @@ fn is_new(parts: &[Part], component: Component, path: &str) -> Result<(), Invali
     ))
 }
 
-impl OwnMember {
-    fn of_microshift(etcd: microshift::Etcd) -> Self {
-        OwnMember {
+impl LocalMember {
+    fn from_microshift(etcd: microshift::MicroShiftEtcd) -> Self {
+        LocalMember {
             name: etcd.name,
             peer_urls: etcd.peer_url.into(),
             data_dir: etcd.data_dir,
@@ -312,21 +320,21 @@ impl OwnMember {
 
     /// Applies etcd's defaults. Returns `None` without `data-dir`, whose default depends on the
     /// working directory.
-    fn of_settings(settings: &Settings, on_node: &dyn Fn(&str) -> String) -> Option<Self> {
+    fn from_settings(settings: &FlagSettings, on_node: &dyn Fn(&str) -> String) -> Option<Self> {
         let path = |name: &str| settings.get(name).map(|path| on_node(path));
         let or = |name: &str, default: &str| {
             let value = settings.get(name);
             value.map_or_else(|| default.to_string(), Clone::clone)
         };
         let certificate = |prefix: &str| {
-            Some(OwnCertificate {
+            Some(ServerCertificate {
                 file: path(&format!("{prefix}cert-file"))?,
                 ca_file: path(&format!("{prefix}trusted-ca-file"))?,
             })
         };
         let data_dir = path("data-dir")?;
         let default_wal_dir = format!("{}/member/wal", data_dir.trim_end_matches('/'));
-        Some(OwnMember {
+        Some(LocalMember {
             name: or("name", "default"),
             peer_urls: or("initial-advertise-peer-urls", "http://localhost:2380"),
             wal_dir: path("wal-dir").filter(|dir| *dir != default_wal_dir),
@@ -340,17 +348,17 @@ impl OwnMember {
     }
 }
 
-impl OwnApiServer {
+impl LocalApiServer {
     /// Reads the static pod that kubeadm writes. `None` if the node has no readable one.
     #[must_use]
     pub fn from_manifest(files: &dyn NodeFiles) -> Option<Self> {
         let text = files.read(super::kubeadm::API_SERVER_MANIFEST).ok()??;
-        let pod = StaticPod::read(&text, Component::KubeApiserver.name()).ok()?;
-        let on_node = |path: &str| pod.on_node(path);
-        Some(Self::of_settings(&pod.settings(), &on_node))
+        let pod = StaticPod::parse(&text, Component::KubeApiserver.name()).ok()?;
+        let on_node = |path: &str| pod.host_path(path);
+        Some(Self::from_settings(&pod.settings(), &on_node))
     }
 
-    fn of_settings(settings: &Settings, on_node: &dyn Fn(&str) -> String) -> Self {
+    fn from_settings(settings: &FlagSettings, on_node: &dyn Fn(&str) -> String) -> Self {
         let path = |name: &str| settings.get(name).map(|path| on_node(path));
         let or = |name: &str, default: &str| {
             let value = settings.get(name);
@@ -366,13 +374,13 @@ impl OwnApiServer {
             host = format!("[{host}]");
         }
         let ca_file = path("client-ca-file");
-        OwnApiServer {
+        LocalApiServer {
             url: format!("https://{host}:{}", or("secure-port", "6443")),
             // The certificate need not be valid for an address that is not advertised.
             certificate: path("tls-cert-file")
                 .zip(ca_file.clone())
                 .filter(|_| advertised.is_some())
-                .map(|(file, ca_file)| OwnCertificate { file, ca_file }),
+                .map(|(file, ca_file)| ServerCertificate { file, ca_file }),
             ca_file,
             client: path("kubelet-client-certificate").zip(path("kubelet-client-key")),
             service_account_key_file: path("service-account-key-file"),
@@ -382,14 +390,14 @@ impl OwnApiServer {
 }
 
 /// Parses a tag such as `3.6.6-0`.
-fn version_of_tag(tag: &str) -> Option<EtcdVersion> {
+fn parse_version_tag(tag: &str) -> Option<EtcdVersion> {
     let version = tag.split_once('-').map_or(tag, |(version, _)| version);
     version.parse().ok()
 }
 
 #[must_use]
 pub fn image_tag(manifest: &str, component: Component) -> Option<String> {
-    let pod = StaticPod::read(manifest, component.name()).ok()?;
+    let pod = StaticPod::parse(manifest, component.name()).ok()?;
     pod.image_tag().map(ToString::to_string)
 }
 
@@ -407,7 +415,7 @@ mod tests {
     impl NodeFiles for Folder {
         fn read(&self, path: &str) -> io::Result<Option<String>> {
             let name = path
-                .strip_prefix(MANIFESTS)
+                .strip_prefix(MANIFESTS_DIR)
                 .and_then(|name| name.strip_prefix('/'));
             Ok(name
                 .and_then(|name| self.0.get(name))
@@ -418,13 +426,13 @@ mod tests {
             false
         }
 
-        fn real_file(&self, _: &str) -> Option<String> {
+        fn resolve_file(&self, _: &str) -> Option<String> {
             None
         }
 
-        fn names(&self, path: &str) -> Vec<String> {
+        fn list_dir(&self, path: &str) -> Vec<String> {
             let names = self.0.keys().map(ToString::to_string);
-            names.filter(|_| path == MANIFESTS).collect()
+            names.filter(|_| path == MANIFESTS_DIR).collect()
         }
     }
 
@@ -435,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn the_manifests_of_a_node_say_what_its_control_plane_is() {
+    fn reads_control_plane_from_manifests() {
         let found = read_all(&[
             ("kube-apiserver.yaml", API_SERVER),
             ("etcd.yaml", ETCD),
@@ -467,7 +475,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_manifest_of_etcd_is_refused_because_the_kubelet_reads_it_too() {
+    fn duplicate_etcd_manifest_is_rejected() {
         let error = read_all(&[("etcd.yaml", ETCD), ("etcd.yaml.bak", ETCD)]).unwrap_err();
         assert!(
             error.to_string().contains("the kubelet reads both"),

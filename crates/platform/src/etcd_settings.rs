@@ -1,15 +1,15 @@
 //! Reads etcd's settings from its command line, environment or configuration file.
 
-use super::node_files::{InvalidDefinition, not_yaml};
+use super::node_files::{InvalidDefinition, describe_yaml_error};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 
 /// Settings, keyed by flag name.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Settings(BTreeMap<String, String>);
+pub(super) struct FlagSettings(BTreeMap<String, String>);
 
 /// Returns the `--name=value` and `--name value` pairs of a command line, in order.
-pub(super) fn flags(words: &[String]) -> Vec<(String, String)> {
+pub(super) fn parse_flags(words: &[String]) -> Vec<(String, String)> {
     let mut flags = Vec::new();
     let mut words = words.iter().peekable();
     while let Some(word) = words.next() {
@@ -45,13 +45,13 @@ struct ConfigFile {
     data_dir: Option<String>,
     wal_dir: Option<String>,
     quota_backend_bytes: Option<i64>,
-    client_transport_security: Option<Security>,
-    peer_transport_security: Option<Security>,
+    client_transport_security: Option<TransportSecurity>,
+    peer_transport_security: Option<TransportSecurity>,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "kebab-case")]
-struct Security {
+struct TransportSecurity {
     cert_file: Option<String>,
     key_file: Option<String>,
     client_cert_file: Option<String>,
@@ -59,9 +59,9 @@ struct Security {
     trusted_ca_file: Option<String>,
 }
 
-impl Settings {
+impl FlagSettings {
     pub(super) fn from_words(words: &[String]) -> Self {
-        Settings(flags(words).into_iter().collect()).without_empty()
+        FlagSettings(parse_flags(words).into_iter().collect()).without_empty()
     }
 
     /// Maps `ETCD_SOME_NAME` to the flag `--some-name`.
@@ -70,12 +70,12 @@ impl Settings {
             let name = name.strip_prefix("ETCD_")?.to_lowercase().replace('_', "-");
             Some((name, value.clone()))
         });
-        Settings(settings.collect()).without_empty()
+        FlagSettings(settings.collect()).without_empty()
     }
 
     pub(super) fn from_config_file(text: &str) -> Result<Self, InvalidDefinition> {
-        let config: ConfigFile =
-            serde_saphyr::from_str(text).map_err(|error| InvalidDefinition(not_yaml(&error)))?;
+        let config: ConfigFile = serde_saphyr::from_str(text)
+            .map_err(|error| InvalidDefinition(describe_yaml_error(&error)))?;
         let mut settings = BTreeMap::new();
         let mut set = |name: &str, value: Option<String>| {
             if let Some(value) = value {
@@ -112,7 +112,7 @@ impl Settings {
                 set(&format!("{prefix}{name}"), value);
             }
         }
-        Ok(Settings(settings).without_empty())
+        Ok(FlagSettings(settings).without_empty())
     }
 
     /// Removes empty values, which count as unset.
@@ -131,7 +131,7 @@ impl Settings {
     }
 
     /// Adds the settings of `other` that are not set here.
-    pub(super) fn or(mut self, other: Settings) -> Self {
+    pub(super) fn or(mut self, other: FlagSettings) -> Self {
         for (name, value) in other.0 {
             self.0.entry(name).or_insert(value);
         }
@@ -186,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_url_on_loopback_is_taken() {
+    fn prefers_loopback_url() {
         for (urls, url) in [
             (
                 "https://10.0.0.1:2379,https://127.0.0.1:2379",
@@ -212,7 +212,7 @@ mod tests {
             "etcd", "--a=1", "-b", "2", "--flag", "--c", "x=y", "--empty=",
         ]
         .map(String::from);
-        let settings = Settings::from_words(&words);
+        let settings = FlagSettings::from_words(&words);
         for (name, value) in [
             ("a", Some("1")),
             ("b", Some("2")),
@@ -225,11 +225,11 @@ mod tests {
     }
 
     #[test]
-    fn a_configuration_file_with_empty_and_unknown_keys_is_read() {
+    fn config_file_tolerates_empty_and_unknown_keys() {
         let text = "name: 'n'\nwal-dir:\nlisten-client-urls: https://10.0.0.5:2379,https://127.0.0.1:2379\n\
                     snapshot-count: 10000\nlog-outputs: [stderr]\n\
                     client-transport-security: {cert-file: , trusted-ca-file: /ca, client-cert-auth: true}\n";
-        let settings = Settings::from_config_file(text).unwrap();
+        let settings = FlagSettings::from_config_file(text).unwrap();
         assert_eq!(
             settings.endpoint().as_deref(),
             Some("https://127.0.0.1:2379")
@@ -239,6 +239,6 @@ mod tests {
             Some("/ca")
         );
         assert_eq!(settings.get("cert-file"), None);
-        assert!(Settings::from_config_file("client-transport-security: 7").is_err());
+        assert!(FlagSettings::from_config_file("client-transport-security: 7").is_err());
     }
 }

@@ -20,7 +20,7 @@ const NEWEST: EtcdVersion = EtcdVersion { major: 3, minor: 8 };
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum VersionProblem {
+pub enum EtcdVersionError {
     #[error(
         "--etcd-version {found:?} is not supported; expected a version from {OLDEST} to \
      {NEWEST}, such as 3.6"
@@ -48,20 +48,20 @@ impl fmt::Display for EtcdVersion {
 }
 
 impl FromStr for EtcdVersion {
-    type Err = VersionProblem;
+    type Err = EtcdVersionError;
 
     /// Parses `3.6`, `3.6.5` or `v3.6.5`.
-    fn from_str(text: &str) -> Result<Self, VersionProblem> {
+    fn from_str(text: &str) -> Result<Self, EtcdVersionError> {
         let mut parts = text
             .trim_start_matches('v')
             .split('.')
             .map(str::parse::<u32>);
         let version = match (parts.next(), parts.next(), parts.next()) {
             (Some(Ok(major)), Some(Ok(minor)), None | Some(Ok(_))) => EtcdVersion { major, minor },
-            _ => return Err(VersionProblem::Unknown { found: text.into() }),
+            _ => return Err(EtcdVersionError::Unknown { found: text.into() }),
         };
         if parts.next().is_some() || !(OLDEST..=NEWEST).contains(&version) {
-            return Err(VersionProblem::Unknown { found: text.into() });
+            return Err(EtcdVersionError::Unknown { found: text.into() });
         }
         Ok(version)
     }
@@ -76,16 +76,16 @@ impl EtcdVersion {
 
     /// Returns the oldest version that can start from a database with this storage version (since
     /// etcd 3.6) and cluster version (since 3.5). Fails on unknown versions.
-    pub fn of_data(
+    pub fn minimum_for_data(
         storage_version: Option<&str>,
         cluster_version: Option<&str>,
-    ) -> Result<Self, VersionProblem> {
+    ) -> Result<Self, EtcdVersionError> {
         // A new cluster has this version until all members have started (etcd:
         // `api/version/version.go`, `MinClusterVersion`).
         let cluster_version = cluster_version.filter(|version| *version != "3.0.0");
         let mut oldest = OLDEST;
         for text in [storage_version, cluster_version].into_iter().flatten() {
-            let version: EtcdVersion = text.parse().map_err(|_| VersionProblem::UnknownData {
+            let version: EtcdVersion = text.parse().map_err(|_| EtcdVersionError::UnknownData {
                 found: text.chars().take(40).collect(),
             })?;
             oldest = oldest.max(version);
@@ -95,9 +95,12 @@ impl EtcdVersion {
 
     /// Returns the version to restore for: `wanted`, or else `self`, the oldest that the data
     /// allows. Fails if `wanted` is older.
-    pub fn for_data(self, wanted: Option<EtcdVersion>) -> Result<EtcdVersion, VersionProblem> {
+    pub fn resolve_target(
+        self,
+        wanted: Option<EtcdVersion>,
+    ) -> Result<EtcdVersion, EtcdVersionError> {
         match wanted {
-            Some(wanted) if wanted < self => Err(VersionProblem::TooOld {
+            Some(wanted) if wanted < self => Err(EtcdVersionError::TooOld {
                 wanted,
                 needed: self,
             }),
@@ -112,28 +115,37 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_data_directory_is_for_the_version_of_its_data_or_a_later_one() {
+    fn target_version_is_at_least_data_version() {
         let version = |text: &str| text.parse::<EtcdVersion>().unwrap();
-        assert_eq!(EtcdVersion::of_data(None, None), Ok(version("3.4")));
+        assert_eq!(
+            EtcdVersion::minimum_for_data(None, None),
+            Ok(version("3.4"))
+        );
         // One member of a new cluster has not started yet.
-        assert_eq!(EtcdVersion::of_data(None, Some("3.0.0")), Ok(OLDEST));
-        let future = EtcdVersion::of_data(Some("3.6.0"), Some("3.9.0")).unwrap_err();
+        assert_eq!(
+            EtcdVersion::minimum_for_data(None, Some("3.0.0")),
+            Ok(OLDEST)
+        );
+        let future = EtcdVersion::minimum_for_data(Some("3.6.0"), Some("3.9.0")).unwrap_err();
         assert!(
             future.to_string().contains("upgrade etcd-lifeboat"),
             "{future}"
         );
         assert_eq!(
-            EtcdVersion::of_data(None, Some("3.5.0")),
+            EtcdVersion::minimum_for_data(None, Some("3.5.0")),
             Ok(version("3.5"))
         );
         assert_eq!(
-            EtcdVersion::of_data(Some("3.6.0"), Some("3.6.0")),
+            EtcdVersion::minimum_for_data(Some("3.6.0"), Some("3.6.0")),
             Ok(version("v3.6.9"))
         );
         let data = version("3.6");
-        assert_eq!(data.for_data(None), Ok(data));
-        assert_eq!(data.for_data(Some(version("3.7"))), Ok(version("3.7")));
-        let error = data.for_data(Some(version("3.5"))).unwrap_err();
+        assert_eq!(data.resolve_target(None), Ok(data));
+        assert_eq!(
+            data.resolve_target(Some(version("3.7"))),
+            Ok(version("3.7"))
+        );
+        let error = data.resolve_target(Some(version("3.5"))).unwrap_err();
         assert!(error.to_string().contains("use etcd 3.6"), "{error}");
         for wrong in ["", "3", "3.3", "4.0", "3.6.x", "3.6.1.1", "3.99"] {
             assert!(wrong.parse::<EtcdVersion>().is_err(), "{wrong}");

@@ -28,7 +28,7 @@ pub enum NodeLayout {
 
 /// The owner of etcd's files. Root without capabilities cannot read another user's private files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Owner {
+pub enum EtcdFileOwner {
     Root,
     /// A dedicated etcd user.
     Other,
@@ -38,7 +38,7 @@ pub enum Owner {
 
 /// A host directory or file that a pod mounts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Mount {
+pub struct HostMount {
     pub path: &'static str,
     /// The hostPath type, which must match for the pod to start. Empty if the path need not exist.
     pub kind: &'static str,
@@ -46,18 +46,18 @@ pub struct Mount {
     pub has_mounts: bool,
 }
 
-struct Entry {
+struct LayoutEntry {
     layout: NodeLayout,
     name: &'static str,
-    mounts: &'static [Mount],
-    owner: Owner,
+    mounts: &'static [HostMount],
+    owner: EtcdFileOwner,
     /// Describes, for messages, the setups in which root does not own the files.
     read_capability_for: &'static str,
     backups_kind: &'static str,
 }
 
-const fn directory(path: &'static str) -> Mount {
-    Mount {
+const fn directory(path: &'static str) -> HostMount {
+    HostMount {
         kind: "Directory",
         ..optional(path)
     }
@@ -65,8 +65,8 @@ const fn directory(path: &'static str) -> Mount {
 
 /// Use only for paths that every such node has or may get later, because the container runtime
 /// creates a directory if the path is missing.
-const fn optional(path: &'static str) -> Mount {
-    Mount {
+const fn optional(path: &'static str) -> HostMount {
+    HostMount {
         path,
         kind: "",
         has_mounts: false,
@@ -74,35 +74,35 @@ const fn optional(path: &'static str) -> Mount {
 }
 
 /// Mounted as a whole, because the container runtime would create directories for missing files.
-const KUBELET: Mount = Mount {
+const KUBELET: HostMount = HostMount {
     has_mounts: true,
     ..optional("/var/lib/kubelet")
 };
 /// Provides the database file. The pod must start even if the data directory is elsewhere.
-const DATA: Mount = optional("/var/lib/etcd");
-const KUBERNETES: Mount = directory("/etc/kubernetes");
-const CREATED: &str = "DirectoryOrCreate";
+const DATA: HostMount = optional("/var/lib/etcd");
+const KUBERNETES: HostMount = directory("/etc/kubernetes");
+const DIRECTORY_OR_CREATE: &str = "DirectoryOrCreate";
 
 /// All layouts, in the order in which messages list them.
-const ENTRIES: [Entry; 9] = [
-    Entry {
+const ENTRIES: [LayoutEntry; 9] = [
+    LayoutEntry {
         layout: NodeLayout::StaticPod,
         name: "static-pod",
         mounts: &[KUBERNETES, KUBELET, DATA],
-        owner: Owner::ByConfiguration,
+        owner: EtcdFileOwner::ByConfiguration,
         read_capability_for: "kubeadm (when installed by kubespray or using the \
          RootlessControlPlane feature gate)",
-        backups_kind: CREATED,
+        backups_kind: DIRECTORY_OR_CREATE,
     },
-    Entry {
+    LayoutEntry {
         layout: NodeLayout::OpenShift,
         name: "openshift",
         mounts: &[KUBERNETES, DATA],
-        owner: Owner::Root,
+        owner: EtcdFileOwner::Root,
         read_capability_for: "",
-        backups_kind: CREATED,
+        backups_kind: DIRECTORY_OR_CREATE,
     },
-    Entry {
+    LayoutEntry {
         layout: NodeLayout::Kubespray,
         name: "kubespray",
         mounts: &[
@@ -111,71 +111,71 @@ const ENTRIES: [Entry; 9] = [
             DATA,
             // Only nodes in the `etcd` group have this file. Others get an empty one, because a
             // directory created in its place would stop kubespray from writing it later.
-            Mount {
+            HostMount {
                 kind: "FileOrCreate",
                 ..optional("/etc/etcd.env")
             },
             directory("/etc/ssl/etcd"),
         ],
-        owner: Owner::Other,
+        owner: EtcdFileOwner::Other,
         read_capability_for: "kubespray with etcd as a systemd service",
-        backups_kind: CREATED,
+        backups_kind: DIRECTORY_OR_CREATE,
     },
-    Entry {
+    LayoutEntry {
         layout: NodeLayout::Rancher,
         name: "rancher",
         // With `data-dir` set, the second path does not exist, and the server explains what to do.
         mounts: &[directory("/etc/rancher"), optional("/var/lib/rancher")],
-        owner: Owner::ByConfiguration,
+        owner: EtcdFileOwner::ByConfiguration,
         read_capability_for: "RKE2 with a hardening profile",
-        backups_kind: CREATED,
+        backups_kind: DIRECTORY_OR_CREATE,
     },
-    Entry {
+    LayoutEntry {
         layout: NodeLayout::MicroShift,
         name: "microshift",
         mounts: &[
             directory("/etc/microshift"),
             directory("/var/lib/microshift"),
         ],
-        owner: Owner::Root,
+        owner: EtcdFileOwner::Root,
         read_capability_for: "",
-        backups_kind: CREATED,
+        backups_kind: DIRECTORY_OR_CREATE,
     },
-    Entry {
+    LayoutEntry {
         layout: NodeLayout::Kops,
         name: "kops",
         mounts: &[KUBERNETES, KUBELET, directory("/srv/kubernetes")],
-        owner: Owner::Root,
+        owner: EtcdFileOwner::Root,
         read_capability_for: "",
-        backups_kind: CREATED,
+        backups_kind: DIRECTORY_OR_CREATE,
     },
-    Entry {
+    LayoutEntry {
         layout: NodeLayout::KopsContainerOs,
         name: "kops-container-os",
         mounts: &[KUBERNETES, KUBELET, directory("/etc/srv/kubernetes")],
-        owner: Owner::Root,
+        owner: EtcdFileOwner::Root,
         read_capability_for: "",
-        backups_kind: CREATED,
+        backups_kind: DIRECTORY_OR_CREATE,
     },
-    Entry {
+    LayoutEntry {
         layout: NodeLayout::K0s,
         name: "k0s",
         // This also contains the directory of k0s's kubelet.
-        mounts: &[Mount {
+        mounts: &[HostMount {
             has_mounts: true,
             ..directory("/var/lib/k0s")
         }],
-        owner: Owner::Other,
+        owner: EtcdFileOwner::Other,
         read_capability_for: "k0s",
-        backups_kind: CREATED,
+        backups_kind: DIRECTORY_OR_CREATE,
     },
-    Entry {
+    LayoutEntry {
         layout: NodeLayout::Talos,
         name: "talos",
         // The kubelet's container sees neither path (siderolabs/talos: `services/kubelet.go`), so
         // it cannot check their types. Every control-plane node has both.
         mounts: &[optional("/system/secrets/etcd"), DATA],
-        owner: Owner::Other,
+        owner: EtcdFileOwner::Other,
         read_capability_for: "Talos",
         backups_kind: "",
     },
@@ -187,8 +187,8 @@ const ENTRIES: [Entry; 9] = [
 pub struct UnknownLayout(String);
 
 impl NodeLayout {
-    fn entry(self) -> &'static Entry {
-        const FIRST: &Entry = &ENTRIES[0];
+    fn entry(self) -> &'static LayoutEntry {
+        const FIRST: &LayoutEntry = &ENTRIES[0];
         let mut all = ENTRIES.iter();
         all.find(|entry| entry.layout == self).unwrap_or(FIRST)
     }
@@ -217,25 +217,25 @@ impl NodeLayout {
 
     /// Returns the host paths that a pod mounts read-only.
     #[must_use]
-    pub fn mounts(self) -> &'static [Mount] {
+    pub fn mounts(self) -> &'static [HostMount] {
         self.entry().mounts
     }
 
     #[must_use]
-    pub fn owner(self) -> Owner {
+    pub fn owner(self) -> EtcdFileOwner {
         self.entry().owner
     }
 
     /// Returns the hostPath type of the backup volume.
     #[must_use]
-    pub fn backups_kind(self) -> &'static str {
+    pub fn backup_volume_type(self) -> &'static str {
         self.entry().backups_kind
     }
 
     /// Lists, for messages, the setups in which pods may have the capability to read other users'
     /// files.
     #[must_use]
-    pub fn read_capability_for() -> String {
+    pub fn setups_needing_read_capability() -> String {
         let all = ENTRIES.iter().map(|entry| entry.read_capability_for);
         let all: Vec<_> = all.filter(|platform| !platform.is_empty()).collect();
         all.join("; ")
@@ -253,7 +253,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_layout_has_one_entry_and_is_found_by_its_name() {
+    fn layout_names_round_trip() {
         for layout in NodeLayout::all() {
             assert_eq!(NodeLayout::parse(layout.name()), Ok(layout));
             assert_eq!(layout.entry().layout, layout);

@@ -4,9 +4,9 @@
 use super::control_plane::Component;
 use super::node_files::{InvalidDefinition, NodeFiles};
 use super::static_pod::StaticPod;
-use super::systemd::Service;
-use crate::etcd_settings::Settings;
-use crate::located_etcd::{PlatformError, read};
+use super::systemd::EtcdService;
+use crate::etcd_settings::FlagSettings;
+use crate::located_etcd::{PlatformError, read_node_file};
 
 const CLUSTER: &str = "initial-cluster";
 const STATE: &str = "initial-cluster-state";
@@ -20,16 +20,17 @@ pub struct ChangedFile {
 }
 
 /// Rewrites etcd's static pod manifest to join `initial_cluster`.
-pub fn manifest_that_joins(
+pub fn edit_manifest_to_join(
     manifest: &str,
     initial_cluster: &str,
 ) -> Result<String, InvalidDefinition> {
-    let joined = with_lines(manifest, "- --", "=", initial_cluster);
+    let joined = set_join_lines(manifest, "- --", "=", initial_cluster);
     // The edit is textual, so validate the parsed result.
-    let words = |text: &str| StaticPod::read(text, Component::Etcd.name()).map(|pod| pod.words());
+    let words =
+        |text: &str| StaticPod::parse(text, Component::Etcd.name()).map(|pod| pod.command_line());
     let (before, after) = (words(manifest)?, words(&joined)?);
     let is_same = without_cluster(&before) == without_cluster(&after);
-    if joins(&Settings::from_words(&after), initial_cluster) && is_same {
+    if joins(&FlagSettings::from_words(&after), initial_cluster) && is_same {
         Ok(joined)
     } else {
         Err(InvalidDefinition(format!(
@@ -40,7 +41,7 @@ pub fn manifest_that_joins(
 
 /// Rewrites the environment file, configuration file or unit that sets the etcd service's initial
 /// cluster, so that it joins `initial_cluster`.
-pub fn service_that_joins(
+pub fn edit_service_to_join(
     files: &dyn NodeFiles,
     initial_cluster: &str,
 ) -> Result<ChangedFile, PlatformError> {
@@ -52,19 +53,19 @@ pub fn service_that_joins(
              file sets {CLUSTER} in a supported format"
         ),
     };
-    let service = Service::of_unit(files, unit)?.ok_or_else(none)?;
+    let service = EtcdService::from_unit(files, unit)?.ok_or_else(none)?;
     // Later files override earlier ones.
     for path in service.found_in.iter().rev() {
-        let Some(text) = read(files, path)? else {
+        let Some(text) = read_node_file(files, path)? else {
             continue;
         };
-        for joined in forms(&text, initial_cluster) {
-            let changed = WithChange {
+        for joined in candidate_edits(&text, initial_cluster) {
+            let changed = FileOverlay {
                 files,
                 path,
                 text: &joined,
             };
-            let after = Service::of_unit(&changed, unit)?.ok_or_else(none)?;
+            let after = EtcdService::from_unit(&changed, unit)?.ok_or_else(none)?;
             if joins(&after.settings, initial_cluster) && is_otherwise_same(&service, &after) {
                 let (path, text) = (path.clone(), joined);
                 return Ok(ChangedFile { path, text });
@@ -76,21 +77,21 @@ pub fn service_that_joins(
 
 /// Returns one edited version of `text` per supported syntax. Lines that do not match are
 /// unchanged.
-fn forms(text: &str, initial_cluster: &str) -> [String; 4] {
+fn candidate_edits(text: &str, initial_cluster: &str) -> [String; 4] {
     [
         // An environment file, such as kubespray's.
-        with_lines(text, "ETCD_", "=", initial_cluster),
+        set_join_lines(text, "ETCD_", "=", initial_cluster),
         // etcd's configuration file.
-        with_lines(text, "", ": ", initial_cluster),
+        set_join_lines(text, "", ": ", initial_cluster),
         // A unit with a flag on each line.
-        with_lines(text, "--", "=", initial_cluster),
-        with_lines(text, "--", " ", initial_cluster),
+        set_join_lines(text, "--", "=", initial_cluster),
+        set_join_lines(text, "--", " ", initial_cluster),
     ]
 }
 
 /// Sets both settings in lines of the form `PREFIX NAME SEPARATOR VALUE`, adding the cluster state
 /// if it is missing.
-fn with_lines(text: &str, prefix: &str, separator: &str, initial_cluster: &str) -> String {
+fn set_join_lines(text: &str, prefix: &str, separator: &str, initial_cluster: &str) -> String {
     let spelled = |name: &str| match prefix {
         "ETCD_" => name.to_uppercase().replace('-', "_"),
         _ => name.to_string(),
@@ -149,9 +150,9 @@ fn without_cluster(words: &[String]) -> Vec<&String> {
 }
 
 /// Checks that only the two settings changed, since an edited line may have contained others.
-fn is_otherwise_same(one: &Service, other: &Service) -> bool {
-    let settings = |service: &Service| service.settings.clone().without(&[CLUSTER, STATE]);
-    let variables = |service: &Service| {
+fn is_otherwise_same(one: &EtcdService, other: &EtcdService) -> bool {
+    let settings = |service: &EtcdService| service.settings.clone().without(&[CLUSTER, STATE]);
+    let variables = |service: &EtcdService| {
         let names =
             [CLUSTER, STATE].map(|name| format!("ETCD_{}", name.to_uppercase().replace('-', "_")));
         let mut all = service.variables.clone();
@@ -163,19 +164,19 @@ fn is_otherwise_same(one: &Service, other: &Service) -> bool {
         && without_cluster(&one.command) == without_cluster(&other.command)
 }
 
-fn joins(settings: &Settings, initial_cluster: &str) -> bool {
+fn joins(settings: &FlagSettings, initial_cluster: &str) -> bool {
     let has = |name: &str, value: &str| settings.get(name).is_some_and(|own| own == value);
     has(CLUSTER, initial_cluster) && has(STATE, EXISTING)
 }
 
 /// A node's files, with the content of one replaced.
-struct WithChange<'f> {
+struct FileOverlay<'f> {
     files: &'f dyn NodeFiles,
     path: &'f str,
     text: &'f str,
 }
 
-impl NodeFiles for WithChange<'_> {
+impl NodeFiles for FileOverlay<'_> {
     fn read(&self, path: &str) -> std::io::Result<Option<String>> {
         if path == self.path {
             Ok(Some(self.text.into()))
@@ -188,12 +189,12 @@ impl NodeFiles for WithChange<'_> {
         self.files.exists(path)
     }
 
-    fn real_file(&self, path: &str) -> Option<String> {
-        self.files.real_file(path)
+    fn resolve_file(&self, path: &str) -> Option<String> {
+        self.files.resolve_file(path)
     }
 
-    fn names(&self, path: &str) -> Vec<String> {
-        self.files.names(path)
+    fn list_dir(&self, path: &str) -> Vec<String> {
+        self.files.list_dir(path)
     }
 }
 
@@ -216,27 +217,27 @@ mod tests {
             self.0.contains_key(path)
         }
 
-        fn real_file(&self, path: &str) -> Option<String> {
+        fn resolve_file(&self, path: &str) -> Option<String> {
             self.exists(path).then(|| path.to_string())
         }
 
-        fn names(&self, _: &str) -> Vec<String> {
+        fn list_dir(&self, _: &str) -> Vec<String> {
             Vec::new()
         }
     }
 
     #[test]
-    fn a_manifest_that_joins_has_all_members_and_an_existing_cluster() {
+    fn manifest_is_edited_to_join() {
         let all = "node1=https://10.0.0.1:2380,node2=https://10.0.0.2:2380";
-        let joined = manifest_that_joins(ETCD, all).unwrap();
+        let joined = edit_manifest_to_join(ETCD, all).unwrap();
         assert!(joined.contains(&format!(
             "    - --initial-cluster={all}\n    - --initial-cluster-state=existing\n"
         )));
         // Edit the result again, with different members.
-        let again = manifest_that_joins(&joined, "node1=https://10.0.0.1:2380").unwrap();
+        let again = edit_manifest_to_join(&joined, "node1=https://10.0.0.1:2380").unwrap();
         assert_eq!(again.matches("--initial-cluster-state=existing").count(), 1);
         assert!(!again.contains("node2"));
-        let error = manifest_that_joins("spec: {containers: []}", all)
+        let error = edit_manifest_to_join("spec: {containers: []}", all)
             .unwrap_err()
             .0;
         assert!(error.contains("no container named etcd"), "{error}");
@@ -245,7 +246,7 @@ mod tests {
             "    - \"--initial-cluster\"\n    - ",
         );
         assert!(
-            manifest_that_joins(&other, all)
+            edit_manifest_to_join(&other, all)
                 .unwrap_err()
                 .to_string()
                 .contains("has no `- --initial-cluster=…` line")
@@ -253,11 +254,11 @@ mod tests {
     }
 
     #[test]
-    fn a_service_that_joins_has_all_members_wherever_its_settings_are() {
+    fn service_is_edited_to_join_in_every_syntax() {
         const UNIT: &str = "/etc/systemd/system/etcd.service";
         let all = "m1=https://10.0.0.1:2380,m2=https://10.0.0.2:2380";
         let changed = |files: &[(&'static str, &'static str)]| {
-            service_that_joins(&Files(files.iter().copied().collect()), all)
+            edit_service_to_join(&Files(files.iter().copied().collect()), all)
         };
         let in_environment = [
             (
@@ -328,9 +329,9 @@ mod tests {
             "{error}"
         );
         let error =
-            service_that_joins(&Files(BTreeMap::new()), "m1=x\nETCD_DATA_DIR=/").unwrap_err();
+            edit_service_to_join(&Files(BTreeMap::new()), "m1=x\nETCD_DATA_DIR=/").unwrap_err();
         assert!(error.to_string().contains("etcd.service"));
-        let injected = service_that_joins(&Files(in_environment.into()), "m1=x\nETCD_DATA_DIR=/");
+        let injected = edit_service_to_join(&Files(in_environment.into()), "m1=x\nETCD_DATA_DIR=/");
         assert!(injected.is_err(), "{injected:?}");
     }
 }

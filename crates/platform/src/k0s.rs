@@ -4,19 +4,19 @@
 //! etcd listens on loopback, and its flags appear only on its command line. The archive matches
 //! `k0s backup`, minus etcd's data.
 
-use super::api_server::ApiServer;
+use super::api_server::ApiServerConfig;
 use super::node_files::NodeFiles;
-use super::systemd_unit::{Unit, words};
-use crate::etcd_settings::Settings;
-use crate::located_etcd::{FoundEtcd, FoundMember, Platform, PlatformError};
+use super::systemd_unit::{SystemdUnit, expand_command_line};
+use crate::etcd_settings::FlagSettings;
+use crate::located_etcd::{LocatedEtcd, MemberCandidate, Platform, PlatformError};
 
 const DATA_DIR: &str = "/var/lib/k0s";
 const ENDPOINT: &str = "https://127.0.0.1:2379";
 
-pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<FoundEtcd>, PlatformError> {
+pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<LocatedEtcd>, PlatformError> {
     // `k0s install controller` writes its flags into the unit.
-    let unit = Unit::read(files, "k0scontroller")?;
-    let flags = Settings::from_words(&words(&unit.command, &[]));
+    let unit = SystemdUnit::read(files, "k0scontroller")?;
+    let flags = FlagSettings::from_words(&expand_command_line(&unit.command, &[]));
     let root = flags.get("data-dir").map_or(DATA_DIR, String::as_str);
     let pki = format!("{root}/pki");
     if !files.exists(&pki) {
@@ -29,7 +29,7 @@ pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<FoundEtcd>, PlatformE
         )));
     }
     let client = format!("{pki}/apiserver-etcd-client");
-    let member = FoundMember {
+    let member = MemberCandidate {
         platform: Platform::K0s,
         found_in: vec![data_dir.clone()],
         endpoint: ENDPOINT.into(),
@@ -37,8 +37,8 @@ pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<FoundEtcd>, PlatformE
         clients: vec![(format!("{client}.crt"), format!("{client}.key"))],
         data_dir: Some(data_dir),
         resources: vec![pki, format!("{root}/manifests")],
-        api_server: ApiServer::default(),
+        api_server: ApiServerConfig::default(),
         files,
     };
-    member.complete().map(Some)
+    member.resolve().map(Some)
 }

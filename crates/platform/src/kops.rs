@@ -4,29 +4,29 @@
 //! Only the API server's flags give their endpoints. The data directory varies by cloud provider,
 //! so it is left unknown.
 
-use super::api_server::ApiServer;
+use super::api_server::ApiServerConfig;
 use super::node_files::NodeFiles;
 use super::static_pod::StaticPod;
-use crate::additional_etcds::servers_of;
+use crate::additional_etcds::parse_servers;
 use crate::etcd_settings::local_url;
-use crate::located_etcd::{FoundEtcd, FoundMember, Platform, PlatformError, read};
+use crate::located_etcd::{LocatedEtcd, MemberCandidate, Platform, PlatformError, read_node_file};
 
 const MANIFEST: &str = "/etc/kubernetes/manifests/kube-apiserver.manifest";
 /// The last path is used on Google's `ContainerOS` (`nodeup/pkg/model/context.go`).
 const RESOURCES: [&str; 3] = ["/etc/kubernetes", "/srv/kubernetes", "/etc/srv/kubernetes"];
 
-pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<FoundEtcd>, PlatformError> {
-    let Some(manifest) = read(files, MANIFEST)? else {
+pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<LocatedEtcd>, PlatformError> {
+    let Some(manifest) = read_node_file(files, MANIFEST)? else {
         return Ok(None);
     };
     let incomplete = PlatformError::incomplete(MANIFEST);
-    let pod = StaticPod::read(&manifest, "kube-apiserver").map_err(|error| incomplete(error.0))?;
+    let pod = StaticPod::parse(&manifest, "kube-apiserver").map_err(|error| incomplete(error.0))?;
     let flags = pod.settings();
     let servers = flags.get("etcd-servers").map_or("", String::as_str);
-    let endpoint = local_url(&servers_of(servers, ',').join(","))
+    let endpoint = local_url(&parse_servers(servers, ',').join(","))
         .ok_or_else(|| incomplete("kube-apiserver's --etcd-servers flag is not set".into()))?;
-    let file = |name: &str| flags.get(name).map(|path| pod.on_node(path));
-    let member = FoundMember {
+    let file = |name: &str| flags.get(name).map(|path| pod.host_path(path));
+    let member = MemberCandidate {
         platform: Platform::Kops,
         found_in: vec![MANIFEST.into()],
         endpoint,
@@ -37,8 +37,8 @@ pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<FoundEtcd>, PlatformE
             .collect(),
         data_dir: None,
         resources: RESOURCES.map(String::from).into(),
-        api_server: ApiServer::in_pod(files, MANIFEST),
+        api_server: ApiServerConfig::from_manifest(files, MANIFEST),
         files,
     };
-    member.complete().map(Some)
+    member.resolve().map(Some)
 }

@@ -2,17 +2,17 @@
 //! `cmd/kubeadm/app/phases/etcd/local.go`). This covers kubespray in kubeadm mode, which uses a
 //! different certificate directory.
 
-use super::api_server::ApiServer;
+use super::api_server::ApiServerConfig;
 use super::node_files::{NodeFiles, parent};
 use super::static_pod::StaticPod;
-use crate::located_etcd::{FoundEtcd, FoundMember, Platform, PlatformError, read};
+use crate::located_etcd::{LocatedEtcd, MemberCandidate, Platform, PlatformError, read_node_file};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 
 const MANIFEST: &str = "/etc/kubernetes/manifests/etcd.yaml";
 pub(super) const API_SERVER_MANIFEST: &str = "/etc/kubernetes/manifests/kube-apiserver.yaml";
 /// The kubelet's configuration, flags and certificates.
-pub(super) const KUBELET: [&str; 4] = [
+pub(super) const KUBELET_PATHS: [&str; 4] = [
     "/var/lib/kubelet/config.yaml",
     // Names the container runtime. Without it, `kubeadm upgrade` can fall back to containerd
     // (`cmd/kubeadm/app/phases/upgrade/postupgrade.go`).
@@ -26,19 +26,19 @@ const CA: &str = "/etc/kubernetes/pki/etcd/ca.crt";
 /// (kubernetes-sigs/kubespray: `roles/kubernetes/control-plane/tasks/kubeadm-etcd.yml`).
 const KUBESPRAY_PKI: &str = "/etc/kubernetes/ssl";
 /// The feature gate that runs each control-plane component as its own user.
-const ROOTLESS: &str = "RootlessControlPlane";
+const ROOTLESS_FEATURE_GATE: &str = "RootlessControlPlane";
 
-pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<FoundEtcd>, PlatformError> {
-    let Some(manifest) = read(files, MANIFEST)? else {
+pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<LocatedEtcd>, PlatformError> {
+    let Some(manifest) = read_node_file(files, MANIFEST)? else {
         return Ok(None);
     };
     let incomplete = PlatformError::incomplete(MANIFEST);
-    let pod = StaticPod::read(&manifest, "etcd").map_err(|error| incomplete(error.0))?;
+    let pod = StaticPod::parse(&manifest, "etcd").map_err(|error| incomplete(error.0))?;
     let settings = pod.settings();
     let endpoint = settings
         .endpoint()
         .ok_or_else(|| incomplete("etcd's --listen-client-urls flag is not set".into()))?;
-    let on_node = |name: &str| settings.get(name).map(|path| pod.on_node(path));
+    let on_node = |name: &str| settings.get(name).map(|path| pod.host_path(path));
     let ca = on_node("trusted-ca-file").unwrap_or_else(|| CA.into());
     let etcd_pki = parent(&ca);
     let pki = parent(etcd_pki);
@@ -55,7 +55,7 @@ pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<FoundEtcd>, PlatformE
         && ca == format!("{pki}/etcd/ca.crt")
         && files.exists(&format!("{pki}/ca.crt"));
     let elsewhere = is_elsewhere.then(|| pki.to_string());
-    let member = FoundMember {
+    let member = MemberCandidate {
         platform: Platform::Kubeadm,
         found_in: vec![MANIFEST.into()],
         endpoint,
@@ -64,16 +64,16 @@ pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<FoundEtcd>, PlatformE
         ca: Some(ca),
         resources: [CONFIG_DIR]
             .iter()
-            .chain(&KUBELET)
+            .chain(&KUBELET_PATHS)
             .map(ToString::to_string)
             .chain(elsewhere)
             .collect(),
-        api_server: ApiServer::in_pod(files, API_SERVER_MANIFEST),
+        api_server: ApiServerConfig::from_manifest(files, API_SERVER_MANIFEST),
         files,
     };
-    let mut found = member.complete()?;
+    let mut found = member.resolve()?;
     found.metrics_urls = settings.metrics_urls();
-    found.not_archived.extend(kubelet_missing(files));
+    found.not_archived.extend(missing_kubelet_warning(files));
     Ok(Some(found))
 }
 
@@ -89,7 +89,7 @@ pub struct ClusterConfiguration {
 impl ClusterConfiguration {
     /// Parses the YAML stored in the cluster. Invalid input yields the defaults.
     #[must_use]
-    pub fn read(text: &str) -> Self {
+    pub fn parse(text: &str) -> Self {
         #[derive(Default, Deserialize)]
         #[serde(rename_all = "camelCase", default)]
         struct Text {
@@ -108,7 +108,7 @@ impl ClusterConfiguration {
             ca_file: Option<String>,
         }
         let read: Text = serde_saphyr::from_str(text).unwrap_or_default();
-        let is_rootless = read.feature_gates.get(ROOTLESS) == Some(&true);
+        let is_rootless = read.feature_gates.get(ROOTLESS_FEATURE_GATE) == Some(&true);
         ClusterConfiguration {
             etcd_ca_file: read.etcd.external.ca_file,
             etcd_has_a_user: is_rootless || read.certificates_dir == KUBESPRAY_PKI,
@@ -118,8 +118,8 @@ impl ClusterConfiguration {
 
 /// Returns a warning if the kubelet's configuration is absent. kubeadm always writes it, so it must
 /// be hidden from this process.
-fn kubelet_missing(files: &dyn NodeFiles) -> Option<String> {
-    let [config, ..] = KUBELET;
+fn missing_kubelet_warning(files: &dyn NodeFiles) -> Option<String> {
+    let [config, ..] = KUBELET_PATHS;
     let problem = "the file does not exist or is not visible to this process, so the backup does \
      not include the kubelet's configuration and certificates";
     (!files.exists(config)).then(|| format!("{config}: {problem}"))
@@ -130,12 +130,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_configuration_of_the_cluster_says_where_etcd_is_and_whose_its_files_are() {
+    fn parses_etcd_ca_and_data_owner() {
         let read = |text: &str| {
             let ClusterConfiguration {
                 etcd_ca_file,
                 etcd_has_a_user,
-            } = ClusterConfiguration::read(text);
+            } = ClusterConfiguration::parse(text);
             (etcd_ca_file, etcd_has_a_user)
         };
         let kubespray = "kind: ClusterConfiguration\ncertificatesDir: /etc/kubernetes/ssl\n\

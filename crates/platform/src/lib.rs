@@ -26,11 +26,13 @@ mod systemd;
 mod systemd_unit;
 mod talos;
 
-pub use additional_etcds::OtherEtcd;
-pub use host_mounts::{Mount, NodeLayout, Owner, UnknownLayout};
-pub use located_etcd::{FoundEtcd, Platform, PlatformError};
+pub use additional_etcds::AdditionalEtcd;
+pub use host_mounts::{EtcdFileOwner, HostMount, NodeLayout, UnknownLayout};
+pub use located_etcd::{LocatedEtcd, Platform, PlatformError};
 pub use node_files::{InvalidDefinition, NodeFiles};
-pub use platforms::{ClusterSigns, RestoredBy, find, find_member, of_cluster};
+pub use platforms::{
+    PlatformHints, RestoreMethod, detect_cluster_platform, locate_etcd, locate_member,
+};
 
 mod additional_etcds;
 mod api_server_flags;

@@ -1,15 +1,15 @@
 //! Defines the result of etcd detection and its errors.
 
-use super::api_server::{ApiServer, ReferredFile};
-use super::node_files::{NodeFiles, parent, plain};
-use crate::additional_etcds::OtherEtcd;
+use super::api_server::{ApiServerConfig, ReferencedFile};
+use super::node_files::{NodeFiles, normalize_path, parent};
+use crate::additional_etcds::AdditionalEtcd;
 use kubernetes_objects::encryption::{self, EncryptedResources};
 use serde::{Deserialize, Serialize};
 use std::io;
 use text::shell::ShellCommand;
 
 /// etcd's default endpoint, used if no file sets another one.
-pub(super) const PLAIN_ENDPOINT: &str = "http://127.0.0.1:2379";
+pub(super) const DEFAULT_CLIENT_URL: &str = "http://127.0.0.1:2379";
 
 /// The distribution or installer that runs etcd on a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,7 +55,7 @@ impl Platform {
 
 /// The endpoint, certificates and files of a node's etcd member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct FoundEtcd {
+pub struct LocatedEtcd {
     pub platform: Platform,
     /// The files that the settings were read from. Empty for `Plain`.
     pub found_in: Vec<String>,
@@ -89,14 +89,14 @@ pub struct FoundEtcd {
     pub kubernetes: Option<String>,
     /// Additional etcd clusters that store some resources, such as events.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub others: Vec<OtherEtcd>,
+    pub others: Vec<AdditionalEtcd>,
 }
 
-impl FoundEtcd {
+impl LocatedEtcd {
     /// Creates a `Plain` etcd for which only the endpoint is known.
     #[must_use]
-    pub fn at(endpoint: String, found_in: Vec<String>) -> Self {
-        FoundEtcd {
+    pub fn from_endpoint(endpoint: String, found_in: Vec<String>) -> Self {
+        LocatedEtcd {
             platform: Platform::Plain,
             found_in,
             endpoint,
@@ -132,18 +132,18 @@ impl FoundEtcd {
         }
     }
 
-    fn add_api_server(&mut self, server: ApiServer, files: &dyn NodeFiles) {
+    fn add_api_server(&mut self, server: ApiServerConfig, files: &dyn NodeFiles) {
         self.missing.extend(server.problems);
         self.kubernetes = server.version;
         for file in server.files {
-            let ReferredFile { path, flag } = &file;
-            let Some(real) = files.real_file(path) else {
+            let ReferencedFile { path, flag } = &file;
+            let Some(real) = files.resolve_file(path) else {
                 let problem = format!(
                     "cannot archive {path} (referenced by kube-apiserver's --{flag} flag): \
                      it does not exist, is not a regular file, or is not visible to this \
                      process"
                 );
-                match file.is_of_the_system() {
+                match file.is_system_file() {
                     true => self.missing.push(problem),
                     false => self.not_archived.push(problem),
                 }
@@ -156,7 +156,7 @@ impl FoundEtcd {
             if !self.resources.iter().any(is_inside) {
                 self.resources.push(real.clone());
             }
-            if real != plain(path) {
+            if real != normalize_path(path) {
                 let note = format!(
                     "{path}: resolves to {real} through a symlink; archiving the target instead"
                 );
@@ -203,7 +203,10 @@ impl PlatformError {
     }
 }
 
-pub(super) fn read(files: &dyn NodeFiles, path: &str) -> Result<Option<String>, PlatformError> {
+pub(super) fn read_node_file(
+    files: &dyn NodeFiles,
+    path: &str,
+) -> Result<Option<String>, PlatformError> {
     files.read(path).map_err(|source| PlatformError::Read {
         path: path.into(),
         source,
@@ -211,7 +214,7 @@ pub(super) fn read(files: &dyn NodeFiles, path: &str) -> Result<Option<String>, 
 }
 
 /// Builds the error message for a directory that pods mount only with `--node-directory`.
-pub(super) fn not_visible(what: &str, dir: &str) -> String {
+pub(super) fn not_visible_message(what: &str, dir: &str) -> String {
     let flag = ShellCommand::fragment().option("--node-directory=", dir);
     format!(
         "{what} does not exist or is not visible to this process. To mount it into the backup \
@@ -220,7 +223,7 @@ pub(super) fn not_visible(what: &str, dir: &str) -> String {
 }
 
 /// A detected member whose certificate files have not been checked yet.
-pub(super) struct FoundMember<'f> {
+pub(super) struct MemberCandidate<'f> {
     pub(super) platform: Platform,
     pub(super) found_in: Vec<String>,
     pub(super) endpoint: String,
@@ -231,13 +234,13 @@ pub(super) struct FoundMember<'f> {
     pub(super) data_dir: Option<String>,
     /// The files and directories to archive, if they exist.
     pub(super) resources: Vec<String>,
-    pub(super) api_server: ApiServer,
+    pub(super) api_server: ApiServerConfig,
     pub(super) files: &'f dyn NodeFiles,
 }
 
-impl FoundMember<'_> {
+impl MemberCandidate<'_> {
     /// Builds the error message for a missing CA certificate.
-    fn no_authority(&self, ca: &str) -> String {
+    fn missing_ca_message(&self, ca: &str) -> String {
         let what = format!("the CA certificate {ca}");
         let own = parent(ca);
         if own.is_empty() || self.files.exists(own) {
@@ -246,11 +249,11 @@ impl FoundMember<'_> {
         // The client certificate's directory often contains the CA's, so one mount covers both.
         let clients = self.clients.first().map(|(cert, _)| parent(cert));
         let all = clients.filter(|dir| !dir.is_empty() && own.starts_with(&format!("{dir}/")));
-        not_visible(&what, all.unwrap_or(own))
+        not_visible_message(&what, all.unwrap_or(own))
     }
 
     /// Checks that the certificates exist and collects the files to archive.
-    pub(super) fn complete(self) -> Result<FoundEtcd, PlatformError> {
+    pub(super) fn resolve(self) -> Result<LocatedEtcd, PlatformError> {
         let files = self.files;
         let source = self.found_in.last().cloned().unwrap_or_default();
         let incomplete = PlatformError::incomplete(&source);
@@ -261,7 +264,7 @@ impl FoundMember<'_> {
                 .clone()
                 .ok_or_else(|| incomplete("etcd's --trusted-ca-file flag is not set".into()))?;
             if !files.exists(&ca) {
-                return Err(incomplete(self.no_authority(&ca)));
+                return Err(incomplete(self.missing_ca_message(&ca)));
             }
             let found = self
                 .clients
@@ -278,7 +281,7 @@ impl FoundMember<'_> {
             client = found.cloned();
         }
         let (cert, key) = client.unzip();
-        let mut found = FoundEtcd {
+        let mut found = LocatedEtcd {
             platform: self.platform,
             cacert,
             cert,
@@ -289,7 +292,7 @@ impl FoundMember<'_> {
                 .into_iter()
                 .filter(|path| files.exists(path))
                 .collect(),
-            ..FoundEtcd::at(self.endpoint, self.found_in)
+            ..LocatedEtcd::from_endpoint(self.endpoint, self.found_in)
         };
         found.add_api_server(self.api_server, files);
         Ok(found)

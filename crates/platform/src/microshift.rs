@@ -3,16 +3,16 @@
 //!
 //! The archive matches MicroShift's own backup, minus etcd's data, plus the configuration.
 
-use super::api_server::ApiServer;
+use super::api_server::ApiServerConfig;
 use super::node_files::NodeFiles;
-use crate::located_etcd::{FoundEtcd, FoundMember, Platform, PlatformError, read};
+use crate::located_etcd::{LocatedEtcd, MemberCandidate, Platform, PlatformError, read_node_file};
 use serde::Deserialize;
 
 const CONFIG_DIR: &str = "/etc/microshift";
 const DATA_DIR: &str = "/var/lib/microshift";
 const ENDPOINT: &str = "https://localhost:2379";
 
-pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<FoundEtcd>, PlatformError> {
+pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<LocatedEtcd>, PlatformError> {
     let data_dir = format!("{DATA_DIR}/etcd");
     if !files.exists(&data_dir) {
         // Falling back to a plain etcd would hide that MicroShift has to be started.
@@ -36,7 +36,7 @@ pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<FoundEtcd>, PlatformE
     ];
     let resources = std::iter::once(CONFIG_DIR.to_string())
         .chain(below.map(|path| format!("{DATA_DIR}/{path}")));
-    let member = FoundMember {
+    let member = MemberCandidate {
         platform: Platform::MicroShift,
         found_in: vec![data_dir.clone()],
         endpoint: ENDPOINT.into(),
@@ -44,13 +44,13 @@ pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<FoundEtcd>, PlatformE
         clients: vec![(format!("{client}.crt"), format!("{client}.key"))],
         resources: resources.collect(),
         data_dir: Some(data_dir),
-        api_server: ApiServer::default(),
+        api_server: ApiServerConfig::default(),
         files,
     };
-    member.complete().map(Some)
+    member.resolve().map(Some)
 }
 
-pub(super) struct Etcd {
+pub(super) struct MicroShiftEtcd {
     /// The service name, without `.service`. The service starts etcd in `microshift-etcd.scope`,
     /// which stops with it.
     pub(super) unit: &'static str,
@@ -59,13 +59,13 @@ pub(super) struct Etcd {
     pub(super) data_dir: String,
 }
 
-pub(super) fn etcd(files: &dyn NodeFiles) -> Result<Option<Etcd>, PlatformError> {
+pub(super) fn read_etcd(files: &dyn NodeFiles) -> Result<Option<MicroShiftEtcd>, PlatformError> {
     let data_dir = format!("{DATA_DIR}/etcd");
     if !files.exists(&data_dir) {
         return Ok(None);
     }
-    let name = read(files, &format!("{DATA_DIR}/.nodename"))?.unwrap_or_default();
-    Ok(Some(Etcd {
+    let name = read_node_file(files, &format!("{DATA_DIR}/.nodename"))?.unwrap_or_default();
+    Ok(Some(MicroShiftEtcd {
         unit: "microshift",
         name: match name.trim() {
             "" => "microshift".into(),
@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_version_of_the_data_is_read_from_new_and_old_files() {
+    fn version_tag_parses_json_and_bare_versions() {
         let new = r#"{"version":"4.18.3","deployment_id":"","boot_id":"f0"}"#;
         assert_eq!(version_tag(new).as_deref(), Some("v4.18.3"));
         assert_eq!(version_tag("4.13.0\n").as_deref(), Some("v4.13.0"));

@@ -10,10 +10,10 @@ pub trait NodeFiles {
     fn exists(&self, path: &str) -> bool;
 
     /// Returns the canonical path, or `None` if `path` does not resolve to a regular file.
-    fn real_file(&self, path: &str) -> Option<String>;
+    fn resolve_file(&self, path: &str) -> Option<String>;
 
     /// Returns the sorted entry names of a directory, or nothing if it does not exist.
-    fn names(&self, path: &str) -> Vec<String>;
+    fn list_dir(&self, path: &str) -> Vec<String>;
 }
 
 /// Why the manifest or configuration file of a component cannot be used.
@@ -23,7 +23,7 @@ pub struct InvalidDefinition(pub(crate) String);
 
 /// Describes a YAML error without quoting the file, which may contain tokens. The message ends up
 /// in logs, events and metrics.
-pub(super) fn not_yaml(error: &serde_saphyr::Error) -> String {
+pub(super) fn describe_yaml_error(error: &serde_saphyr::Error) -> String {
     match error.location() {
         Some(location) => format!("invalid or unexpected YAML at line {}", location.line()),
         None => "invalid or unexpected YAML".into(),
@@ -35,7 +35,7 @@ pub(super) fn parent(path: &str) -> &str {
 }
 
 /// Removes empty, `.` and `..` components without resolving symlinks.
-pub(super) fn plain(path: &str) -> String {
+pub(super) fn normalize_path(path: &str) -> String {
     let mut parts: Vec<&str> = Vec::new();
     for part in path.split('/') {
         match part {

@@ -9,17 +9,17 @@
 //! `static-pod-resources`, because the script would overwrite newer certificates with it. etcd's
 //! revision contains all of etcd's certificates.
 
-use super::api_server::ApiServer;
+use super::api_server::ApiServerConfig;
 use super::node_files::NodeFiles;
 use super::static_pod::StaticPod;
-use crate::etcd_settings::{Settings, local_url};
-use crate::located_etcd::{FoundEtcd, FoundMember, Platform, PlatformError, read};
+use crate::etcd_settings::{FlagSettings, local_url};
+use crate::located_etcd::{LocatedEtcd, MemberCandidate, Platform, PlatformError, read_node_file};
 
 const CONFIG_DIR: &str = "/etc/kubernetes";
 const MANIFEST: &str = "/etc/kubernetes/manifests/etcd-pod.yaml";
 const RESOURCES: &str = "/etc/kubernetes/static-pod-resources";
 /// The encryption configuration, if enabled, relative to the API server's revision directory.
-const ENCRYPTION: &str = "secrets/encryption-config/encryption-config";
+const ENCRYPTION_CONFIG: &str = "secrets/encryption-config/encryption-config";
 const API_SERVER: &str = "kube-apiserver";
 const COMPONENTS: [&str; 4] = [
     API_SERVER,
@@ -28,17 +28,17 @@ const COMPONENTS: [&str; 4] = [
     "etcd",
 ];
 
-pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<FoundEtcd>, PlatformError> {
-    let Some(manifest) = read(files, MANIFEST)? else {
+pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<LocatedEtcd>, PlatformError> {
+    let Some(manifest) = read_node_file(files, MANIFEST)? else {
         return Ok(None);
     };
     let incomplete = PlatformError::incomplete(MANIFEST);
     // In a two-node cluster with fencing, Pacemaker runs etcd outside the pod
     // (ClusterLabs/resource-agents: `heartbeat/podman-etcd`). The remaining containers still have
     // etcd's variables and mounts.
-    let (pod, is_in_pod) = match StaticPod::read(&manifest, "etcd") {
+    let (pod, is_in_pod) = match StaticPod::parse(&manifest, "etcd") {
         Ok(pod) => (pod, true),
-        Err(problem) => match StaticPod::read(&manifest, "etcdctl") {
+        Err(problem) => match StaticPod::parse(&manifest, "etcdctl") {
             Ok(pod) => (pod, false),
             Err(_) => return Err(incomplete(problem.0)),
         },
@@ -50,14 +50,14 @@ pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<FoundEtcd>, PlatformE
             ))
         })
     };
-    let certificate = |name: &str| variable(name).map(|path| pod.on_node(path));
+    let certificate = |name: &str| variable(name).map(|path| pod.host_path(path));
     let ca = certificate("ETCDCTL_CACERT")?;
-    let data_dir = pod.on_node(variable("ETCD_DATA_DIR")?);
+    let data_dir = pod.host_path(variable("ETCD_DATA_DIR")?);
     let endpoint = match is_in_pod {
         true => endpoint(&pod),
-        false => endpoint_beside_data(files, &data_dir)?,
+        false => endpoint_from_data_dir(files, &data_dir)?,
     };
-    let member = FoundMember {
+    let member = MemberCandidate {
         platform: Platform::OpenShift,
         found_in: vec![MANIFEST.into()],
         endpoint: endpoint
@@ -66,16 +66,16 @@ pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<FoundEtcd>, PlatformE
         clients: vec![(certificate("ETCDCTL_CERT")?, certificate("ETCDCTL_KEY")?)],
         data_dir: Some(data_dir),
         resources: Vec::new(),
-        api_server: ApiServer::default(),
+        api_server: ApiServerConfig::default(),
         files,
     };
-    let mut found = member.complete()?;
+    let mut found = member.resolve()?;
     found.archive_root = CONFIG_DIR.into();
     for component in COMPONENTS {
         match revision_dir(files, component)? {
             Some(dir) => {
                 if component == API_SERVER {
-                    found.read_encryption(&format!("{dir}/{ENCRYPTION}"), files);
+                    found.read_encryption(&format!("{dir}/{ENCRYPTION_CONFIG}"), files);
                 }
                 found.resources.push(dir);
             }
@@ -90,37 +90,37 @@ pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<FoundEtcd>, PlatformE
 /// Extracts the endpoint from etcd's start script. etcd listens on all addresses, but in the oldest
 /// versions its certificate covers `localhost` and not the loopback address.
 fn endpoint(pod: &StaticPod) -> Option<String> {
-    let script = pod.words().join(" ");
+    let script = pod.command_line().join(" ");
     let words: Vec<_> = script.split_whitespace().map(String::from).collect();
-    let settings = Settings::from_words(&words);
-    local_url(settings.get("listen-client-urls")?).map(|url| by_name(&url))
+    let settings = FlagSettings::from_words(&words);
+    local_url(settings.get("listen-client-urls")?).map(|url| with_localhost(&url))
 }
 
-fn by_name(url: &str) -> String {
+fn with_localhost(url: &str) -> String {
     url.replace("://127.0.0.1:", "://localhost:")
 }
 
 /// Reads the endpoint from the `config.yaml` in etcd's data directory.
-fn endpoint_beside_data(
+fn endpoint_from_data_dir(
     files: &dyn NodeFiles,
     data_dir: &str,
 ) -> Result<Option<String>, PlatformError> {
     let path = format!("{}/config.yaml", data_dir.trim_end_matches('/'));
-    let Some(text) = read(files, &path)? else {
+    let Some(text) = read_node_file(files, &path)? else {
         return Err(PlatformError::incomplete(&path)(
             "file not found; Pacemaker manages etcd on this node and may not have started it yet"
                 .into(),
         ));
     };
-    let settings = Settings::from_config_file(&text)
+    let settings = FlagSettings::from_config_file(&text)
         .map_err(|error| PlatformError::incomplete(&path)(error.0))?;
-    Ok(settings.endpoint().map(|url| by_name(&url)))
+    Ok(settings.endpoint().map(|url| with_localhost(&url)))
 }
 
 /// Returns the revision directory that the component's manifest refers to, or else the newest one.
 /// After a restore, etcd's manifest refers to none.
 fn revision_dir(files: &dyn NodeFiles, component: &str) -> Result<Option<String>, PlatformError> {
-    let manifest = read(
+    let manifest = read_node_file(
         files,
         &format!("{CONFIG_DIR}/manifests/{component}-pod.yaml"),
     )?;
@@ -132,7 +132,7 @@ fn revision_dir(files: &dyn NodeFiles, component: &str) -> Result<Option<String>
             .unwrap_or(rest.len());
         rest.get(..digits).map(|number| format!("{prefix}{number}"))
     });
-    let existing = files.names(RESOURCES);
+    let existing = files.list_dir(RESOURCES);
     let newest = existing
         .iter()
         .filter_map(|name| Some((name.strip_prefix(&prefix)?.parse::<u64>().ok()?, name)))

@@ -5,15 +5,15 @@ use super::node_files::NodeFiles;
 use super::{k0s, kops, kubeadm, microshift, openshift, rancher, systemd, talos};
 use crate::api_server_flags;
 use crate::host_mounts::NodeLayout;
-use crate::located_etcd::{FoundEtcd, PLAIN_ENDPOINT, Platform, PlatformError};
+use crate::located_etcd::{DEFAULT_CLIENT_URL, LocatedEtcd, Platform, PlatformError};
 
-const PLAIN_DATA_DIR: &str = "/var/lib/etcd";
+const DEFAULT_DATA_DIR: &str = "/var/lib/etcd";
 
-type Find = fn(&dyn NodeFiles) -> Result<Option<FoundEtcd>, PlatformError>;
+type DetectFn = fn(&dyn NodeFiles) -> Result<Option<LocatedEtcd>, PlatformError>;
 
 /// How etcd is restored on a platform.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RestoredBy {
+pub enum RestoreMethod {
     /// etcd-lifeboat restores it. The control plane consists of static pods and systemd services.
     Parts,
     /// etcd-lifeboat restores it. The control plane is a single service.
@@ -23,7 +23,7 @@ pub enum RestoredBy {
 
 /// The evidence in the Kubernetes API that identifies a platform.
 #[derive(Debug, Clone, Copy)]
-enum Sign {
+enum PlatformMarker {
     None,
     /// OpenShift-specific objects.
     OpenShift,
@@ -41,12 +41,12 @@ enum Sign {
     EtcdCertificates(&'static str),
 }
 
-struct Entry {
+struct PlatformEntry {
     platform: Platform,
-    find: Find,
-    restored_by: RestoredBy,
+    find: DetectFn,
+    restored_by: RestoreMethod,
     layout: NodeLayout,
-    sign: Sign,
+    sign: PlatformMarker,
     /// The path of the admin kubeconfig on a control-plane node.
     admin: Option<&'static str>,
 }
@@ -54,102 +54,102 @@ struct Entry {
 const KOPS_LABEL: &str = "kops.k8s.io/kops-controller-pki";
 
 /// The platforms in detection order, with one entry per node layout.
-const PLATFORMS: [Entry; 10] = [
-    Entry {
+const PLATFORMS: [PlatformEntry; 10] = [
+    PlatformEntry {
         platform: Platform::OpenShift,
         find: openshift::find,
-        restored_by: RestoredBy::ItsTools,
+        restored_by: RestoreMethod::ItsTools,
         layout: NodeLayout::OpenShift,
-        sign: Sign::OpenShift,
+        sign: PlatformMarker::OpenShift,
         admin: Some(
             "/etc/kubernetes/static-pod-resources/kube-apiserver-certs/secrets/node-kubeconfigs/localhost.kubeconfig",
         ),
     },
-    Entry {
+    PlatformEntry {
         platform: Platform::Kubeadm,
         find: kubeadm::find,
-        restored_by: RestoredBy::Parts,
+        restored_by: RestoreMethod::Parts,
         layout: NodeLayout::StaticPod,
-        sign: Sign::None,
+        sign: PlatformMarker::None,
         admin: Some("/etc/kubernetes/admin.conf"),
     },
-    Entry {
+    PlatformEntry {
         platform: Platform::Kops,
         find: kops::find,
-        restored_by: RestoredBy::ItsTools,
+        restored_by: RestoreMethod::ItsTools,
         layout: NodeLayout::KopsContainerOs,
-        sign: Sign::NodeLabelOn(KOPS_LABEL, "Container-Optimized OS"),
+        sign: PlatformMarker::NodeLabelOn(KOPS_LABEL, "Container-Optimized OS"),
         admin: None,
     },
-    Entry {
+    PlatformEntry {
         platform: Platform::Kops,
         find: kops::find,
-        restored_by: RestoredBy::ItsTools,
+        restored_by: RestoreMethod::ItsTools,
         layout: NodeLayout::Kops,
-        sign: Sign::NodeLabel(KOPS_LABEL),
+        sign: PlatformMarker::NodeLabel(KOPS_LABEL),
         admin: None,
     },
-    Entry {
+    PlatformEntry {
         platform: Platform::Rke2,
         find: rancher::find_rke2,
-        restored_by: RestoredBy::ItsTools,
+        restored_by: RestoreMethod::ItsTools,
         layout: NodeLayout::Rancher,
-        sign: Sign::KubeletVersion("+rke2"),
+        sign: PlatformMarker::KubeletVersion("+rke2"),
         admin: Some("/etc/rancher/rke2/rke2.yaml"),
     },
-    Entry {
+    PlatformEntry {
         platform: Platform::K3s,
         find: rancher::find_k3s,
-        restored_by: RestoredBy::ItsTools,
+        restored_by: RestoreMethod::ItsTools,
         layout: NodeLayout::Rancher,
-        sign: Sign::KubeletVersion("+k3s"),
+        sign: PlatformMarker::KubeletVersion("+k3s"),
         admin: Some("/etc/rancher/k3s/k3s.yaml"),
     },
-    Entry {
+    PlatformEntry {
         platform: Platform::MicroShift,
         find: microshift::find,
-        restored_by: RestoredBy::OneService,
+        restored_by: RestoreMethod::OneService,
         layout: NodeLayout::MicroShift,
-        sign: Sign::Constraints,
+        sign: PlatformMarker::Constraints,
         admin: Some("/var/lib/microshift/resources/kubeadmin/kubeconfig"),
     },
-    Entry {
+    PlatformEntry {
         platform: Platform::K0s,
         find: k0s::find,
-        restored_by: RestoredBy::ItsTools,
+        restored_by: RestoreMethod::ItsTools,
         layout: NodeLayout::K0s,
-        sign: Sign::KubeletVersion("+k0s"),
+        sign: PlatformMarker::KubeletVersion("+k0s"),
         admin: Some("/var/lib/k0s/pki/admin.conf"),
     },
-    Entry {
+    PlatformEntry {
         platform: Platform::Talos,
         find: talos::find,
-        restored_by: RestoredBy::ItsTools,
+        restored_by: RestoreMethod::ItsTools,
         layout: NodeLayout::Talos,
-        sign: Sign::OsImage("Talos"),
+        sign: PlatformMarker::OsImage("Talos"),
         admin: None,
     },
     // This entry also detects any other etcd that systemd runs.
-    Entry {
+    PlatformEntry {
         platform: Platform::Kubespray,
         find: systemd::find,
-        restored_by: RestoredBy::Parts,
+        restored_by: RestoreMethod::Parts,
         layout: NodeLayout::Kubespray,
-        sign: Sign::EtcdCertificates(api_server_flags::KUBESPRAY_CERTIFICATES),
+        sign: PlatformMarker::EtcdCertificates(api_server_flags::KUBESPRAY_CERTIFICATES),
         admin: Some("/etc/kubernetes/admin.conf"),
     },
 ];
 
 impl Platform {
-    fn entry(self) -> Option<&'static Entry> {
+    fn entry(self) -> Option<&'static PlatformEntry> {
         PLATFORMS.iter().find(|entry| entry.platform == self)
     }
 
     /// Returns `None` if it is unknown how etcd is started.
     #[must_use]
-    pub fn restored_by(self) -> Option<RestoredBy> {
+    pub fn restore_method(self) -> Option<RestoreMethod> {
         match self {
-            Platform::Systemd => Some(RestoredBy::Parts),
+            Platform::Systemd => Some(RestoreMethod::Parts),
             platform => platform.entry().map(|entry| entry.restored_by),
         }
     }
@@ -163,7 +163,7 @@ impl Platform {
 
 /// Facts from the Kubernetes API that identify a cluster's platform.
 #[derive(Debug, Clone, Default)]
-pub struct ClusterSigns {
+pub struct PlatformHints {
     /// True if the cluster has OpenShift-specific objects.
     pub openshift: bool,
     /// True if the cluster has `SecurityContextConstraints`.
@@ -180,17 +180,17 @@ pub struct ClusterSigns {
 
 /// Identifies a cluster's platform and node layout. Defaults to kubeadm.
 #[must_use]
-pub fn of_cluster(signs: &ClusterSigns) -> (Platform, NodeLayout) {
+pub fn detect_cluster_platform(signs: &PlatformHints) -> (Platform, NodeLayout) {
     let has_label = |key: &str| signs.node_labels.iter().any(|label| label == key);
-    let has = |entry: &&Entry| match entry.sign {
-        Sign::None => false,
-        Sign::OpenShift => signs.openshift,
-        Sign::Constraints => signs.constraints,
-        Sign::KubeletVersion(part) => signs.kubelet_version.contains(part),
-        Sign::OsImage(start) => signs.os_image.starts_with(start),
-        Sign::NodeLabel(key) => has_label(key),
-        Sign::NodeLabelOn(key, os) => has_label(key) && signs.os_image.starts_with(os),
-        Sign::EtcdCertificates(dir) => {
+    let has = |entry: &&PlatformEntry| match entry.sign {
+        PlatformMarker::None => false,
+        PlatformMarker::OpenShift => signs.openshift,
+        PlatformMarker::Constraints => signs.constraints,
+        PlatformMarker::KubeletVersion(part) => signs.kubelet_version.contains(part),
+        PlatformMarker::OsImage(start) => signs.os_image.starts_with(start),
+        PlatformMarker::NodeLabel(key) => has_label(key),
+        PlatformMarker::NodeLabelOn(key, os) => has_label(key) && signs.os_image.starts_with(os),
+        PlatformMarker::EtcdCertificates(dir) => {
             let file = signs.etcd_ca_file.as_deref();
             file.is_some_and(|file| file.starts_with(dir))
         }
@@ -202,8 +202,8 @@ pub fn of_cluster(signs: &ClusterSigns) -> (Platform, NodeLayout) {
 }
 
 /// Locates a node's etcd from the files that start it. Falls back to the default endpoint.
-pub fn find(files: &dyn NodeFiles) -> Result<FoundEtcd, PlatformError> {
-    Ok(started_here(files)?.unwrap_or_else(|| plain(files)))
+pub fn locate_etcd(files: &dyn NodeFiles) -> Result<LocatedEtcd, PlatformError> {
+    Ok(detect_from_startup_files(files)?.unwrap_or_else(|| default_etcd(files)))
 }
 
 /// Locates the member to back up on a node.
@@ -213,21 +213,21 @@ pub fn find(files: &dyn NodeFiles) -> Result<FoundEtcd, PlatformError> {
 /// may be missing.
 ///
 /// `is_here` returns true if a URL points to this node.
-pub fn find_member(
+pub fn locate_member(
     files: &dyn NodeFiles,
     is_here: &dyn Fn(&str) -> bool,
-) -> Result<FoundEtcd, PlatformError> {
-    if let Some(found) = started_here(files)? {
+) -> Result<LocatedEtcd, PlatformError> {
+    if let Some(found) = detect_from_startup_files(files)? {
         return Ok(found);
     }
     if let Some(found) = api_server_flags::find(files, is_here)? {
         return Ok(found);
     }
-    rancher::without_etcd(files)?;
-    Ok(plain(files))
+    rancher::reject_server_without_etcd(files)?;
+    Ok(default_etcd(files))
 }
 
-fn started_here(files: &dyn NodeFiles) -> Result<Option<FoundEtcd>, PlatformError> {
+fn detect_from_startup_files(files: &dyn NodeFiles) -> Result<Option<LocatedEtcd>, PlatformError> {
     for entry in &PLATFORMS {
         if let Some(found) = (entry.find)(files)? {
             return Ok(Some(found));
@@ -236,11 +236,11 @@ fn started_here(files: &dyn NodeFiles) -> Result<Option<FoundEtcd>, PlatformErro
     Ok(None)
 }
 
-fn plain(files: &dyn NodeFiles) -> FoundEtcd {
-    FoundEtcd {
+fn default_etcd(files: &dyn NodeFiles) -> LocatedEtcd {
+    LocatedEtcd {
         data_dir: files
-            .exists(PLAIN_DATA_DIR)
-            .then(|| PLAIN_DATA_DIR.to_string()),
-        ..FoundEtcd::at(PLAIN_ENDPOINT.into(), Vec::new())
+            .exists(DEFAULT_DATA_DIR)
+            .then(|| DEFAULT_DATA_DIR.to_string()),
+        ..LocatedEtcd::from_endpoint(DEFAULT_CLIENT_URL.into(), Vec::new())
     }
 }

@@ -6,12 +6,14 @@
 //! etcd's configuration names only the server certificate; the client certificate is in the same
 //! directory. The archive includes the cluster token, because a snapshot is unusable without it.
 
-use super::api_server::ApiServer;
-use super::node_files::not_yaml;
+use super::api_server::ApiServerConfig;
+use super::node_files::describe_yaml_error;
 use super::node_files::{NodeFiles, parent};
-use super::systemd_unit::{Unit, words};
-use crate::etcd_settings::{Settings, flags};
-use crate::located_etcd::{FoundEtcd, FoundMember, Platform, PlatformError, not_visible, read};
+use super::systemd_unit::{SystemdUnit, expand_command_line};
+use crate::etcd_settings::{FlagSettings, parse_flags};
+use crate::located_etcd::{
+    LocatedEtcd, MemberCandidate, Platform, PlatformError, not_visible_message, read_node_file,
+};
 use ring::digest::{SHA256, digest};
 use serde::Deserialize;
 use text::hex::hex;
@@ -56,17 +58,17 @@ const SERVER_RESOURCES: [&str; 8] = [
     "db/etcd/name",
 ];
 
-pub(super) fn find_rke2(files: &dyn NodeFiles) -> Result<Option<FoundEtcd>, PlatformError> {
+pub(super) fn find_rke2(files: &dyn NodeFiles) -> Result<Option<LocatedEtcd>, PlatformError> {
     find(files, &RKE2)
 }
 
-pub(super) fn find_k3s(files: &dyn NodeFiles) -> Result<Option<FoundEtcd>, PlatformError> {
+pub(super) fn find_k3s(files: &dyn NodeFiles) -> Result<Option<LocatedEtcd>, PlatformError> {
     find(files, &K3S)
 }
 
 /// How a k3s or RKE2 server is started, as needed to build its `--cluster-reset` command.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Server {
+pub struct RancherServer {
     /// The name of the binary.
     pub name: &'static str,
     /// The service name, without `.service`.
@@ -88,19 +90,19 @@ pub struct Server {
     pub has_join_variable: bool,
 }
 
-impl Server {
+impl RancherServer {
     /// Returns the settings of a default installation, or `None` for other platforms.
     #[must_use]
-    pub fn by_default(platform: Platform, address: Option<String>) -> Option<Self> {
+    pub fn with_defaults(platform: Platform, address: Option<String>) -> Option<Self> {
         let Distribution { name, unit, .. } = distribution(platform)?;
-        Some(Server {
+        Some(RancherServer {
             name,
             unit,
             command: format!("{name} server"),
             environment_files: Vec::new(),
             has_own_variables: false,
             is_installed: true,
-            data_dir: usual_data_dir(name),
+            data_dir: default_data_dir(name),
             address,
             joins_by: Vec::new(),
             has_join_variable: false,
@@ -108,14 +110,14 @@ impl Server {
     }
 
     #[must_use]
-    pub fn has_usual_data_dir(&self) -> bool {
-        self.data_dir == usual_data_dir(self.name)
+    pub fn has_default_data_dir(&self) -> bool {
+        self.data_dir == default_data_dir(self.name)
     }
 
     /// Builds the shell command that resets the cluster to this server alone. It reuses the unit's
     /// command and environment, minus any setting that joins another server.
     #[must_use]
-    pub fn reset(&self) -> String {
+    pub fn reset_command(&self) -> String {
         let files = self.environment_files.iter();
         let mut text: String = files
             .map(|path| {
@@ -144,7 +146,7 @@ impl Server {
     }
 }
 
-fn usual_data_dir(name: &str) -> String {
+fn default_data_dir(name: &str) -> String {
     format!("/var/lib/rancher/{name}")
 }
 
@@ -157,22 +159,27 @@ fn distribution(platform: Platform) -> Option<Distribution> {
 }
 
 /// Reads the server's startup settings. Returns `None` for platforms other than k3s and RKE2.
-pub fn server(files: &dyn NodeFiles, platform: Platform) -> Result<Option<Server>, PlatformError> {
+pub fn read_server(
+    files: &dyn NodeFiles,
+    platform: Platform,
+) -> Result<Option<RancherServer>, PlatformError> {
     let Some(distribution) = distribution(platform) else {
         return Ok(None);
     };
     let Distribution { name, unit, .. } = distribution;
-    let own = Unit::read(files, unit)?;
+    let own = SystemdUnit::read(files, unit)?;
     // Strip the prefixes that only systemd understands (`systemd.service(5)`).
     let command = own.command.trim_start_matches(['-', '@', ':', '+', '!']);
     // The installer's unit ends with a line continuation.
     let command = command.trim_end_matches(['\\', ' ', '\t']);
-    let configured = configured(files, &distribution)?;
-    let data_dir = configured.data_dir.unwrap_or_else(|| usual_data_dir(name));
-    let member = read(files, &format!("{data_dir}/server/db/etcd/config"))?;
-    let member = member.and_then(|text| Settings::from_config_file(&text).ok());
+    let configured = read_effective_config(files, &distribution)?;
+    let data_dir = configured
+        .data_dir
+        .unwrap_or_else(|| default_data_dir(name));
+    let member = read_node_file(files, &format!("{data_dir}/server/db/etcd/config"))?;
+    let member = member.and_then(|text| FlagSettings::from_config_file(&text).ok());
     let urls = member.and_then(|member| member.get("advertise-client-urls").cloned());
-    Ok(Some(Server {
+    Ok(Some(RancherServer {
         name,
         unit,
         has_own_variables: own.has_variables(),
@@ -186,7 +193,7 @@ pub fn server(files: &dyn NodeFiles, platform: Platform) -> Result<Option<Server
             .into_iter()
             .filter(|path| files.exists(path))
             .collect(),
-        address: urls.as_deref().and_then(host).map(String::from),
+        address: urls.as_deref().and_then(first_url_host).map(String::from),
         joins_by: configured.joins_by,
         has_join_variable: configured.has_join_variable,
         data_dir,
@@ -194,7 +201,7 @@ pub fn server(files: &dyn NodeFiles, platform: Platform) -> Result<Option<Server
 }
 
 /// Returns the host of the first URL, keeping the brackets of an IPv6 address.
-fn host(urls: &str) -> Option<&str> {
+fn first_url_host(urls: &str) -> Option<&str> {
     let url = urls.split(',').next()?;
     let (host, _port) = url.split_once("://")?.1.rsplit_once(':')?;
     Some(host).filter(|host| !host.is_empty())
@@ -229,9 +236,9 @@ pub fn has_profile(node_args: &str) -> bool {
 fn find(
     files: &dyn NodeFiles,
     distribution: &Distribution,
-) -> Result<Option<FoundEtcd>, PlatformError> {
+) -> Result<Option<LocatedEtcd>, PlatformError> {
     let name = distribution.name;
-    let configured = configured(files, distribution)?;
+    let configured = read_effective_config(files, distribution)?;
     let data_dir = configured
         .data_dir
         .unwrap_or_else(|| format!("/var/lib/rancher/{name}"));
@@ -241,7 +248,7 @@ fn find(
         return Ok(None);
     }
     let config = format!("{db}/etcd/config");
-    let Some(text) = read(files, &config)? else {
+    let Some(text) = read_node_file(files, &config)? else {
         let sqlite = format!("{db}/state.db");
         return Err(PlatformError::NoEtcd(if files.exists(&sqlite) {
             format!("{name} stores its data in SQLite ({sqlite})")
@@ -251,7 +258,7 @@ fn find(
     };
     found_in.push(config.clone());
     let incomplete = PlatformError::incomplete(&config);
-    let settings = Settings::from_config_file(&text).map_err(|error| incomplete(error.0))?;
+    let settings = FlagSettings::from_config_file(&text).map_err(|error| incomplete(error.0))?;
     let get = |name: &str| settings.get(name).cloned();
     let ca = get("trusted-ca-file");
     let client = ca.as_deref().map(|ca| {
@@ -261,13 +268,13 @@ fn find(
     let own_dir = format!("/etc/rancher/{name}");
     // RKE2 writes the API server's flags into a static pod manifest; k3s embeds the API server.
     let mut api_server = match distribution.platform {
-        Platform::Rke2 => ApiServer::in_pod(
+        Platform::Rke2 => ApiServerConfig::from_manifest(
             files,
             &format!("{data_dir}/agent/pod-manifests/kube-apiserver.yaml"),
         ),
         _ => {
             let flags = &configured.api_server_flags;
-            ApiServer::with_flags(&own_dir, flags, &|path| path.into(), files)
+            ApiServerConfig::from_flags(&own_dir, flags, &|path| path.into(), files)
         }
     };
     let own = || format!("{data_dir}/server/cred/encryption-config.json");
@@ -284,7 +291,7 @@ fn find(
         .filter(|path| !is_own(path))
         .collect();
     let etc = [own_dir.clone(), "/etc/rancher/node".into()];
-    let member = FoundMember {
+    let member = MemberCandidate {
         platform: distribution.platform,
         found_in,
         endpoint: settings
@@ -305,7 +312,7 @@ fn find(
         api_server,
         files,
     };
-    let mut found = member.complete()?;
+    let mut found = member.resolve()?;
     found.metrics_urls = settings.metrics_urls();
     Ok(Some(found))
 }
@@ -313,15 +320,15 @@ fn find(
 /// Fails if this is a server without a local etcd, or if its data directory is not visible. A
 /// server without etcd still has certificates, and proxies etcd's default address to other nodes
 /// (k3s-io/k3s: `pkg/etcd/etcdproxy.go`).
-pub(super) fn without_etcd(files: &dyn NodeFiles) -> Result<(), PlatformError> {
+pub(super) fn reject_server_without_etcd(files: &dyn NodeFiles) -> Result<(), PlatformError> {
     for distribution in [RKE2, K3S] {
         let name = distribution.name;
-        let configured = configured(files, &distribution)?;
+        let configured = read_effective_config(files, &distribution)?;
         if let (Some(data_dir), Some(path)) = (&configured.data_dir, configured.found_in.last())
             && !files.exists(data_dir)
         {
             let what = format!("the data directory {data_dir}");
-            return Err(PlatformError::incomplete(path)(not_visible(
+            return Err(PlatformError::incomplete(path)(not_visible_message(
                 &what, data_dir,
             )));
         }
@@ -338,41 +345,44 @@ pub(super) fn without_etcd(files: &dyn NodeFiles) -> Result<(), PlatformError> {
 
 /// The relevant keys of `config.yaml`, which are named after the flags.
 #[derive(Deserialize)]
-struct Config {
+struct RancherConfigFile {
     #[serde(rename = "data-dir")]
     data_dir: Option<String>,
     /// The server to join.
     server: Option<serde::de::IgnoredAny>,
     #[serde(default, rename = "kube-apiserver-arg")]
-    api_server_flags: Option<Flags>,
+    api_server_flags: Option<ApiServerArgs>,
     /// A `+` suffix appends to the values from other files.
     #[serde(default, rename = "kube-apiserver-arg+")]
-    more_api_server_flags: Option<Flags>,
+    more_api_server_flags: Option<ApiServerArgs>,
 }
 
 /// The value of `kube-apiserver-arg`. Unexpected types are ignored so that detection still
 /// succeeds.
 #[derive(Deserialize)]
 #[serde(untagged)]
-enum Flags {
+enum ApiServerArgs {
     One(String),
-    More(Vec<Flags>),
+    More(Vec<ApiServerArgs>),
     Other(serde::de::IgnoredAny),
 }
 
-impl Flags {
-    fn words(self) -> Vec<String> {
+impl ApiServerArgs {
+    fn into_args(self) -> Vec<String> {
         match self {
-            Flags::One(flag) => vec![format!("--{flag}")],
-            Flags::More(flags) => flags.into_iter().flat_map(Flags::words).collect(),
-            Flags::Other(_) => Vec::new(),
+            ApiServerArgs::One(flag) => vec![format!("--{flag}")],
+            ApiServerArgs::More(flags) => flags
+                .into_iter()
+                .flat_map(ApiServerArgs::into_args)
+                .collect(),
+            ApiServerArgs::Other(_) => Vec::new(),
         }
     }
 }
 
 /// The settings merged from flags, configuration files and the environment.
 #[derive(Default)]
-struct Configured {
+struct EffectiveConfig {
     data_dir: Option<String>,
     /// The file that sets the data directory, if any.
     found_in: Vec<String>,
@@ -385,19 +395,19 @@ struct Configured {
     has_join_variable: bool,
 }
 
-struct Started {
+struct ServiceInvocation {
     /// The unit, its drop-ins and its environment files.
     paths: Vec<String>,
     flags: Vec<(String, String)>,
     variables: Vec<(String, String)>,
 }
 
-impl Started {
+impl ServiceInvocation {
     fn read(files: &dyn NodeFiles, distribution: &Distribution) -> Result<Self, PlatformError> {
-        let mut unit = Unit::read(files, distribution.unit)?;
+        let mut unit = SystemdUnit::read(files, distribution.unit)?;
         let variables = unit.variables(files)?;
-        Ok(Started {
-            flags: flags(&words(&unit.command, &variables)),
+        Ok(ServiceInvocation {
+            flags: parse_flags(&expand_command_line(&unit.command, &variables)),
             paths: unit.paths,
             variables,
         })
@@ -419,11 +429,11 @@ impl Started {
 
 /// Reads the effective settings. Flags override the configuration file, which overrides the
 /// environment.
-fn configured(
+fn read_effective_config(
     files: &dyn NodeFiles,
     distribution: &Distribution,
-) -> Result<Configured, PlatformError> {
-    let started = Started::read(files, distribution)?;
+) -> Result<EffectiveConfig, PlatformError> {
+    let started = ServiceInvocation::read(files, distribution)?;
     let variable = |name: &str| {
         let name = format!("{}_{name}", distribution.variables);
         started.variable(&name).map(String::from)
@@ -432,7 +442,7 @@ fn configured(
     let config_file = config_file
         .or_else(|| variable("CONFIG_FILE"))
         .unwrap_or_else(|| format!("/etc/rancher/{}/config.yaml", distribution.name));
-    let mut found = config_files(files, &config_file)?;
+    let mut found = read_config_files(files, &config_file)?;
     let in_unit = || started.paths.clone();
     if let Some(data_dir) = started.flag(["data-dir", "d"]) {
         found.data_dir = Some(data_dir.into());
@@ -462,26 +472,29 @@ fn configured(
 }
 
 /// Reads a configuration file and the drop-ins in its `.d` directory.
-fn config_files(files: &dyn NodeFiles, config_file: &str) -> Result<Configured, PlatformError> {
+fn read_config_files(
+    files: &dyn NodeFiles,
+    config_file: &str,
+) -> Result<EffectiveConfig, PlatformError> {
     let mut paths = vec![config_file.to_string()];
     // Drop-ins are read in name order, and the last one wins.
     let parts = format!("{config_file}.d");
     let is_yaml = |name: &&String| name.ends_with(".yaml") || name.ends_with(".yml");
     paths.extend(
         files
-            .names(&parts)
+            .list_dir(&parts)
             .iter()
             .filter(is_yaml)
             .map(|name| format!("{parts}/{name}")),
     );
-    let mut found = Configured::default();
+    let mut found = EffectiveConfig::default();
     for path in paths {
-        let text = read(files, &path)?.unwrap_or_default();
+        let text = read_node_file(files, &path)?.unwrap_or_default();
         if text.trim().is_empty() {
             continue;
         }
-        let config: Option<Config> = serde_saphyr::from_str(&text)
-            .map_err(|error| PlatformError::incomplete(&path)(not_yaml(&error)))?;
+        let config: Option<RancherConfigFile> = serde_saphyr::from_str(&text)
+            .map_err(|error| PlatformError::incomplete(&path)(describe_yaml_error(&error)))?;
         let Some(config) = config else {
             continue;
         };
@@ -494,7 +507,9 @@ fn config_files(files: &dyn NodeFiles, config_file: &str) -> Result<Configured, 
         }
         let flags = config.api_server_flags.into_iter();
         let flags = flags.chain(config.more_api_server_flags);
-        found.api_server_flags.extend(flags.flat_map(Flags::words));
+        found
+            .api_server_flags
+            .extend(flags.flat_map(ApiServerArgs::into_args));
     }
     Ok(found)
 }
@@ -504,7 +519,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_with_a_profile_is_known_by_its_flags() {
+    fn has_profile_reads_node_args() {
         for (flags, is_hardened) in [
             (r#"["server","--profile","cis","--token","********"]"#, true),
             (r#"["server","--profile","etcd"]"#, true),
@@ -517,7 +532,7 @@ mod tests {
     }
 
     #[test]
-    fn the_token_of_a_server_names_the_key_of_its_bootstrap_data() {
+    fn bootstrap_key_derives_from_token() {
         // `printf secret | sha256sum`
         let key = "/bootstrap/2bb80d537b1d";
         for token in ["K10c0ffee::server:secret\n", "server:secret", "secret"] {

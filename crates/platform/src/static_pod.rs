@@ -1,8 +1,8 @@
 //! Parses a static pod manifest and maps container paths to host paths.
 
-use super::node_files::{InvalidDefinition, not_yaml};
-use crate::etcd_settings::Settings;
-use kubernetes_objects::or_default;
+use super::node_files::{InvalidDefinition, describe_yaml_error};
+use crate::etcd_settings::FlagSettings;
+use kubernetes_objects::null_as_default;
 use serde::Deserialize;
 
 #[derive(Deserialize)]
@@ -12,9 +12,9 @@ struct Pod {
 
 #[derive(Deserialize)]
 struct PodSpec {
-    #[serde(default, deserialize_with = "or_default")]
+    #[serde(default, deserialize_with = "null_as_default")]
     containers: Vec<Container>,
-    #[serde(default, deserialize_with = "or_default")]
+    #[serde(default, deserialize_with = "null_as_default")]
     volumes: Vec<Volume>,
 }
 
@@ -22,13 +22,13 @@ struct PodSpec {
 struct Container {
     name: String,
     image: Option<String>,
-    #[serde(default, deserialize_with = "or_default")]
+    #[serde(default, deserialize_with = "null_as_default")]
     command: Vec<String>,
-    #[serde(default, deserialize_with = "or_default")]
+    #[serde(default, deserialize_with = "null_as_default")]
     args: Vec<String>,
-    #[serde(default, deserialize_with = "or_default")]
+    #[serde(default, deserialize_with = "null_as_default")]
     env: Vec<Variable>,
-    #[serde(default, rename = "volumeMounts", deserialize_with = "or_default")]
+    #[serde(default, rename = "volumeMounts", deserialize_with = "null_as_default")]
     mounts: Vec<Mount>,
 }
 
@@ -49,7 +49,7 @@ struct Mount {
 
 impl Mount {
     /// Returns the remainder of `path` if it is at or below the mount point.
-    fn rest<'p>(&self, path: &'p str) -> Option<&'p str> {
+    fn strip_mount_path<'p>(&self, path: &'p str) -> Option<&'p str> {
         let rest = path.strip_prefix(self.path.trim_end_matches('/'))?;
         (rest.is_empty() || rest.starts_with('/')).then_some(rest)
     }
@@ -75,9 +75,9 @@ pub(super) struct StaticPod {
 
 impl StaticPod {
     /// Parses a manifest and selects the container called `name`.
-    pub(super) fn read(manifest: &str, name: &str) -> Result<Self, InvalidDefinition> {
+    pub(super) fn parse(manifest: &str, name: &str) -> Result<Self, InvalidDefinition> {
         let pod: Pod = serde_saphyr::from_str(manifest)
-            .map_err(|error| InvalidDefinition(not_yaml(&error)))?;
+            .map_err(|error| InvalidDefinition(describe_yaml_error(&error)))?;
         let container = pod
             .spec
             .containers
@@ -91,7 +91,7 @@ impl StaticPod {
     }
 
     /// Returns the container's command followed by its arguments.
-    pub(super) fn words(&self) -> Vec<String> {
+    pub(super) fn command_line(&self) -> Vec<String> {
         let words = self.container.command.iter().chain(&self.container.args);
         words.cloned().collect()
     }
@@ -109,8 +109,8 @@ impl StaticPod {
         (!tag.contains('/')).then_some(tag)
     }
 
-    pub(super) fn settings(&self) -> Settings {
-        Settings::from_words(&self.words())
+    pub(super) fn settings(&self) -> FlagSettings {
+        FlagSettings::from_words(&self.command_line())
     }
 
     /// Returns an environment variable of the container, unless it is unset or empty.
@@ -124,10 +124,10 @@ impl StaticPod {
     }
 
     /// Maps a container path to the host path behind it.
-    pub(super) fn on_node(&self, path: &str) -> String {
+    pub(super) fn host_path(&self, path: &str) -> String {
         let mounts = self.container.mounts.iter();
         let mount = mounts
-            .filter(|mount| mount.rest(path).is_some())
+            .filter(|mount| mount.strip_mount_path(path).is_some())
             .max_by_key(|mount| mount.path.trim_end_matches('/').len());
         let host = mount.and_then(|mount| {
             let volume = self
@@ -137,7 +137,7 @@ impl StaticPod {
             let host = volume.host.as_ref()?.path.trim_end_matches('/');
             let part = mount.part.as_deref().filter(|part| !part.is_empty());
             let part = part.map_or_else(String::new, |part| format!("/{part}"));
-            Some(format!("{host}{part}{}", mount.rest(path)?))
+            Some(format!("{host}{part}{}", mount.strip_mount_path(path)?))
         });
         host.unwrap_or_else(|| path.to_string())
     }

@@ -3,7 +3,7 @@
 
 use super::environment_file;
 use super::node_files::NodeFiles;
-use crate::located_etcd::{PlatformError, read};
+use crate::located_etcd::{PlatformError, read_node_file};
 use std::collections::BTreeMap;
 
 /// The unit search path, highest priority first.
@@ -16,7 +16,7 @@ const UNIT_DIRS: [&str; 5] = [
 ];
 
 #[derive(Default)]
-pub(super) struct Unit {
+pub(super) struct SystemdUnit {
     /// The files that the unit was read from. Empty if there is no unit.
     pub(super) paths: Vec<String>,
     /// The name without `.service`.
@@ -26,21 +26,21 @@ pub(super) struct Unit {
     pub(super) command: String,
 }
 
-impl Unit {
+impl SystemdUnit {
     /// Reads `NAME.service` and its drop-ins. Returns an empty unit if there is none.
-    pub(super) fn read(files: &dyn NodeFiles, name: &str) -> Result<Unit, PlatformError> {
-        let mut unit = Unit {
+    pub(super) fn read(files: &dyn NodeFiles, name: &str) -> Result<SystemdUnit, PlatformError> {
+        let mut unit = SystemdUnit {
             name: name.into(),
-            ..Unit::default()
+            ..SystemdUnit::default()
         };
         for dir in UNIT_DIRS {
             let path = format!("{dir}/{name}.service");
             // A masked unit is a symlink to `/dev/null`. Treat it as absent.
-            if files.exists(&path) && files.real_file(&path).is_none() {
+            if files.exists(&path) && files.resolve_file(&path).is_none() {
                 return Ok(unit);
             }
-            if let Some(text) = read(files, &path)? {
-                unit.add(&text);
+            if let Some(text) = read_node_file(files, &path)? {
+                unit.apply(&text);
                 unit.paths.push(path);
                 break;
             }
@@ -53,7 +53,7 @@ impl Unit {
         let mut drop_ins = BTreeMap::new();
         for dir in UNIT_DIRS.iter().rev() {
             let dir = format!("{dir}/{name}.service.d");
-            for name in files.names(&dir) {
+            for name in files.list_dir(&dir) {
                 if name.ends_with(".conf") {
                     let path = format!("{dir}/{name}");
                     drop_ins.insert(name, path);
@@ -61,8 +61,8 @@ impl Unit {
             }
         }
         for path in drop_ins.into_values() {
-            if let Some(text) = read(files, &path)? {
-                unit.add(&text);
+            if let Some(text) = read_node_file(files, &path)? {
+                unit.apply(&text);
                 unit.paths.push(path);
             }
         }
@@ -77,7 +77,7 @@ impl Unit {
         let with_name = values.chain([&mut self.command]);
         let with_name: Vec<_> = with_name.filter(|value| value.contains("%H")).collect();
         if !with_name.is_empty()
-            && let Some(name) = read(files, HOST_NAME)?
+            && let Some(name) = read_node_file(files, HOST_NAME)?
         {
             for value in with_name {
                 *value = value.replace("%H", name.trim());
@@ -100,7 +100,7 @@ impl Unit {
     ) -> Result<Vec<(String, String)>, PlatformError> {
         let mut variables = self.environment.clone();
         for path in &self.environment_files {
-            if let Some(text) = read(files, path)? {
+            if let Some(text) = read_node_file(files, path)? {
                 variables.extend(environment_file::parse(&text));
                 self.paths.push(path.clone());
             }
@@ -109,7 +109,7 @@ impl Unit {
     }
 
     /// Applies a unit file or drop-in on top of the earlier settings.
-    fn add(&mut self, text: &str) {
+    fn apply(&mut self, text: &str) {
         // Comments are removed first, even between continued lines. systemd also accepts a lone
         // carriage return as a line ending (systemd/systemd: `read_line_full` in
         // `src/basic/fileio.c`).
@@ -131,7 +131,7 @@ impl Unit {
             match key.trim() {
                 "Environment" if value.is_empty() => self.environment.clear(),
                 "Environment" => {
-                    let assignments = quoted_words(value).into_iter();
+                    let assignments = split_quoted(value).into_iter();
                     self.environment.extend(assignments.filter_map(|word| {
                         let (name, value) = word.split_once('=')?;
                         Some((name.to_string(), value.to_string()))
@@ -154,7 +154,7 @@ impl Unit {
 }
 
 /// Splits at unquoted whitespace, as systemd does for `Environment=`.
-fn quoted_words(text: &str) -> Vec<String> {
+fn split_quoted(text: &str) -> Vec<String> {
     let mut words = Vec::new();
     let mut word: Option<String> = None;
     let mut quote = None;
@@ -175,13 +175,13 @@ fn quoted_words(text: &str) -> Vec<String> {
     words
 }
 
-fn unquoted(word: &str) -> String {
+fn strip_quotes(word: &str) -> String {
     word.replace(['"', '\'', '\\'], "")
 }
 
 /// Splits a command line into words and expands variables, even inside a shell wrapper. Expansion
 /// is not recursive.
-pub(super) fn words(command: &str, variables: &[(String, String)]) -> Vec<String> {
+pub(super) fn expand_command_line(command: &str, variables: &[(String, String)]) -> Vec<String> {
     /// A command line that expands beyond this size cannot be real and is ignored.
     const MAX_BYTES: usize = 1 << 17;
     let value_of = |name: &str| {
@@ -189,7 +189,7 @@ pub(super) fn words(command: &str, variables: &[(String, String)]) -> Vec<String
         set.map_or("", |(_, value)| value.as_str())
     };
     let mut expanded = String::new();
-    for word in unquoted(command).split_whitespace() {
+    for word in strip_quotes(command).split_whitespace() {
         expanded.push(' ');
         let mut rest = word;
         while let Some((before, after)) = rest.split_once('$') {

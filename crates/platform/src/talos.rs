@@ -4,19 +4,19 @@
 //! Nothing is archived, because the rest of the control plane derives from the machine
 //! configuration, which `talosctl` manages.
 
-use super::api_server::ApiServer;
+use super::api_server::ApiServerConfig;
 use super::node_files::NodeFiles;
-use crate::located_etcd::{FoundEtcd, FoundMember, Platform, PlatformError};
+use crate::located_etcd::{LocatedEtcd, MemberCandidate, Platform, PlatformError};
 
 const SECRETS: &str = "/system/secrets/etcd";
 const DATA_DIR: &str = "/var/lib/etcd";
 const ENDPOINT: &str = "https://127.0.0.1:2379";
 
-pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<FoundEtcd>, PlatformError> {
+pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<LocatedEtcd>, PlatformError> {
     if !files.exists(SECRETS) {
         return Ok(None);
     }
-    let member = FoundMember {
+    let member = MemberCandidate {
         platform: Platform::Talos,
         found_in: vec![SECRETS.into()],
         endpoint: ENDPOINT.into(),
@@ -27,8 +27,8 @@ pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<FoundEtcd>, PlatformE
         )],
         data_dir: Some(DATA_DIR.into()),
         resources: Vec::new(),
-        api_server: ApiServer::default(),
+        api_server: ApiServerConfig::default(),
         files,
     };
-    member.complete().map(Some)
+    member.resolve().map(Some)
 }

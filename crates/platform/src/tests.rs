@@ -4,16 +4,16 @@ use super::*;
 use std::collections::BTreeMap;
 use std::io;
 
-struct Tree(BTreeMap<String, String>);
+struct FakeNodeFiles(BTreeMap<String, String>);
 
-impl Tree {
-    fn of(files: &[(&str, &str)]) -> Tree {
+impl FakeNodeFiles {
+    fn new(files: &[(&str, &str)]) -> FakeNodeFiles {
         let own = |(path, text): &(&str, &str)| (path.to_string(), text.to_string());
-        Tree(files.iter().map(own).collect())
+        FakeNodeFiles(files.iter().map(own).collect())
     }
 }
 
-impl NodeFiles for Tree {
+impl NodeFiles for FakeNodeFiles {
     fn read(&self, path: &str) -> io::Result<Option<String>> {
         Ok(self.0.get(path).cloned())
     }
@@ -25,12 +25,12 @@ impl NodeFiles for Tree {
             .any(|name| name == path || name.starts_with(&below))
     }
 
-    fn real_file(&self, path: &str) -> Option<String> {
-        let path = super::node_files::plain(path);
+    fn resolve_file(&self, path: &str) -> Option<String> {
+        let path = super::node_files::normalize_path(path);
         self.0.contains_key(&path).then_some(path)
     }
 
-    fn names(&self, path: &str) -> Vec<String> {
+    fn list_dir(&self, path: &str) -> Vec<String> {
         let below = format!("{path}/");
         let mut names: Vec<_> = self
             .0
@@ -43,21 +43,23 @@ impl NodeFiles for Tree {
     }
 }
 
-fn error_of(files: &[(&str, &str)]) -> String {
-    find(&Tree::of(files)).unwrap_err().to_string()
+fn detection_error(files: &[(&str, &str)]) -> String {
+    locate_etcd(&FakeNodeFiles::new(files))
+        .unwrap_err()
+        .to_string()
 }
 
 #[test]
-fn without_anything_etcd_is_where_it_is_by_default() {
-    let found = find(&Tree::of(&[])).unwrap();
+fn empty_node_uses_default_endpoint() {
+    let found = locate_etcd(&FakeNodeFiles::new(&[])).unwrap();
     assert_eq!(found.platform, Platform::Plain);
     assert_eq!(found.endpoint, "http://127.0.0.1:2379");
     assert_eq!(found.resources, [""; 0]);
 }
 
 #[test]
-fn debians_package_as_it_is_installed_is_found_with_its_data() {
-    let found = find(&Tree::of(&[
+fn detects_default_debian_package() {
+    let found = locate_etcd(&FakeNodeFiles::new(&[
         ("/etc/default/etcd", "## etcd(1) daemon options\n"),
         ("/var/lib/etcd/default/member/snap/db", ""),
     ]))
@@ -69,33 +71,37 @@ fn debians_package_as_it_is_installed_is_found_with_its_data() {
 }
 
 #[test]
-fn a_configuration_file_stands_alone_as_in_etcd_itself() {
+fn config_file_replaces_other_settings() {
     let unit = "[Service]\nEnvironment=ETCD_LISTEN_CLIENT_URLS=http://127.0.0.1:1\n\
                 ExecStart=/usr/bin/etcd --config-file /etc/etcd/etcd.conf.yml\n";
     let config = "data-dir: /data\nlisten-client-urls: http://127.0.0.1:9\n";
     let unit_path = "/etc/systemd/system/etcd.service";
     let config_path = "/etc/etcd/etcd.conf.yml";
-    let found = find(&Tree::of(&[(unit_path, unit), (config_path, config)])).unwrap();
+    let found = locate_etcd(&FakeNodeFiles::new(&[
+        (unit_path, unit),
+        (config_path, config),
+    ]))
+    .unwrap();
     assert_eq!(found.endpoint, "http://127.0.0.1:9");
     assert_eq!(found.data_dir.as_deref(), Some("/data"));
     assert_eq!(found.found_in, [unit_path, config_path]);
     assert!(
-        error_of(&[(unit_path, unit)])
+        detection_error(&[(unit_path, unit)])
             .starts_with(&format!("{config_path}: the file does not exist"))
     );
     // The configuration file is also found without a unit.
-    let found = find(&Tree::of(&[(config_path, config)])).unwrap();
+    let found = locate_etcd(&FakeNodeFiles::new(&[(config_path, config)])).unwrap();
     assert_eq!(found.endpoint, "http://127.0.0.1:9");
 }
 
 #[test]
-fn a_unit_that_starts_etcd_by_a_shell_is_read() {
+fn parses_unit_with_shell_wrapper() {
     let unit = "[Service]\nEnvironmentFile=-/etc/etcd/etcd.conf\nUser=etcd\n\
         ExecStart=/bin/bash -c \"GOMAXPROCS=$(nproc) /usr/bin/etcd --name=\\\"${ETCD_NAME}\\\" \
         --data-dir=\\\"${ETCD_DATA_DIR}\\\" --listen-client-urls=\\\"${ETCD_LISTEN_CLIENT_URLS}\\\"\"\n";
     let config = "#[Member]\nETCD_DATA_DIR=\"/var/lib/etcd/default.etcd\"\n\
         ETCD_LISTEN_CLIENT_URLS=\"http://localhost:2379\"\nETCD_NAME=\"default\"\n#ETCD_CERT_FILE=\"\"\n";
-    let found = find(&Tree::of(&[
+    let found = locate_etcd(&FakeNodeFiles::new(&[
         ("/usr/lib/systemd/system/etcd.service", unit),
         ("/etc/etcd/etcd.conf", config),
     ]))
@@ -109,16 +115,20 @@ fn a_unit_that_starts_etcd_by_a_shell_is_read() {
 }
 
 #[test]
-fn a_quoted_variable_of_a_unit_can_have_spaces() {
+fn quoted_unit_variable_may_contain_spaces() {
     let unit = "[Service]\nEnvironment=\"DAEMON_ARGS=--data-dir=/data --listen-client-urls=http://127.0.0.1:9\" \
         'ETCD_NAME=a b' X=1\nExecStart=/usr/bin/etcd $DAEMON_ARGS\n";
-    let found = find(&Tree::of(&[("/etc/systemd/system/etcd.service", unit)])).unwrap();
+    let found = locate_etcd(&FakeNodeFiles::new(&[(
+        "/etc/systemd/system/etcd.service",
+        unit,
+    )]))
+    .unwrap();
     assert_eq!(found.endpoint, "http://127.0.0.1:9");
     assert_eq!(found.data_dir.as_deref(), Some("/data"));
 }
 
 #[test]
-fn the_data_directory_of_k3s_and_rke2_is_found_as_they_find_it_themselves() {
+fn rancher_data_dir_follows_upstream_precedence() {
     // Distribution, unit, environment file, configuration file, expected data directory.
     let cases = [
         (
@@ -169,7 +179,7 @@ fn the_data_directory_of_k3s_and_rke2_is_found_as_they_find_it_themselves() {
         let etcd = format!(
             "data-dir: {data_dir}/server/db/etcd\nlisten-client-urls: http://127.0.0.1:9\n"
         );
-        let found = find(&Tree::of(&[
+        let found = locate_etcd(&FakeNodeFiles::new(&[
             (
                 &format!("/usr/local/lib/systemd/system/{service}.service"),
                 unit,
@@ -186,10 +196,10 @@ fn the_data_directory_of_k3s_and_rke2_is_found_as_they_find_it_themselves() {
 }
 
 #[test]
-fn kops_and_its_second_etcd_are_found_by_the_flags_of_the_api_server() {
+fn detects_kops_etcds_from_api_server_flags() {
     let manifest = "apiVersion: v1\nkind: Pod\nspec:\n  containers:\n  - name: kube-apiserver\n    args:\n    - --log-file=/var/log/kube-apiserver.log\n    - --also-stdout\n    - /usr/local/bin/kube-apiserver\n    - --etcd-cafile=/srv/kubernetes/kube-apiserver/etcd-ca.crt\n    - --etcd-certfile=/srv/kubernetes/kube-apiserver/etcd-client.crt\n    - --etcd-keyfile=/srv/kubernetes/kube-apiserver/etcd-client.key\n    - --etcd-servers-overrides=/events#https://127.0.0.1:4002\n    - --etcd-servers=https://127.0.0.1:4001\n";
     let tls = |name: &str| format!("/srv/kubernetes/kube-apiserver/etcd-{name}");
-    let found = find(&Tree::of(&[
+    let found = locate_etcd(&FakeNodeFiles::new(&[
         (
             "/etc/kubernetes/manifests/kube-apiserver.manifest",
             manifest,
@@ -209,7 +219,7 @@ fn kops_and_its_second_etcd_are_found_by_the_flags_of_the_api_server() {
     assert_eq!(events.endpoints, ["https://127.0.0.1:4002"]);
     assert_eq!(events.cert, Some(tls("client.crt")));
     assert!(
-        error_of(&[(
+        detection_error(&[(
             "/etc/kubernetes/manifests/kube-apiserver.manifest",
             &manifest.replace("etcd-servers=", "x=")
         )])
@@ -218,7 +228,7 @@ fn kops_and_its_second_etcd_are_found_by_the_flags_of_the_api_server() {
 }
 
 #[test]
-fn kubesprays_second_etcd_is_found_by_its_own_service() {
+fn detects_kubespray_events_etcd_from_its_service() {
     let environment = |port: u16| {
         format!(
             "ETCD_DATA_DIR=/var/lib/etcd-{port}\nETCD_LISTEN_CLIENT_URLS=https://10.0.0.5:{port},https://127.0.0.1:{port}\nETCD_TRUSTED_CA_FILE=/etc/ssl/etcd/ca.pem\nETCDCTL_CERT=/etc/ssl/etcd/admin.pem\nETCDCTL_KEY=/etc/ssl/etcd/admin-key.pem\n"
@@ -237,7 +247,7 @@ fn kubesprays_second_etcd_is_found_by_its_own_service() {
         if with_api_server {
             files.push(("/etc/kubernetes/manifests/kube-apiserver.yaml", api_server));
         }
-        let found = find(&Tree::of(&files)).unwrap();
+        let found = locate_etcd(&FakeNodeFiles::new(&files)).unwrap();
         assert_eq!(found.endpoint, "https://127.0.0.1:2379");
         let [events] = found.others.as_slice() else {
             panic!("{:?}", found.others);
@@ -253,26 +263,30 @@ fn kubesprays_second_etcd_is_found_by_its_own_service() {
 }
 
 #[test]
-fn variables_that_blow_up_a_command_line_are_no_command_line() {
+fn oversized_command_line_is_ignored() {
     let value = "x".repeat(1 << 16);
     let unit = format!(
         "[Service]\nEnvironment=A={value}\nExecStart=etcd {}\n",
         "${A}".repeat(1 << 16)
     );
-    let found = find(&Tree::of(&[("/etc/systemd/system/etcd.service", &unit)])).unwrap();
+    let found = locate_etcd(&FakeNodeFiles::new(&[(
+        "/etc/systemd/system/etcd.service",
+        &unit,
+    )]))
+    .unwrap();
     assert_eq!(found.endpoint, "http://127.0.0.1:2379");
 }
 
 #[test]
-fn a_node_without_etcd_says_what_it_has_instead() {
+fn node_without_etcd_reports_the_reason() {
     let k3s = "/var/lib/rancher/k3s/server/db/state.db";
     assert_eq!(
-        error_of(&[(k3s, "")]),
+        detection_error(&[(k3s, "")]),
         format!("this node has no etcd to back up: k3s stores its data in SQLite ({k3s})")
     );
-    let other = error_of(&[("/var/lib/rancher/k3s/server/db/snapshots/x", "")]);
+    let other = detection_error(&[("/var/lib/rancher/k3s/server/db/snapshots/x", "")]);
     assert!(other.contains("uses a different datastore"), "{other}");
-    let microshift = error_of(&[("/etc/microshift/config.yaml.default", "")]);
+    let microshift = detection_error(&[("/etc/microshift/config.yaml.default", "")]);
     assert!(
         microshift.contains("does not appear to have been started"),
         "{microshift}"
@@ -280,7 +294,7 @@ fn a_node_without_etcd_says_what_it_has_instead() {
 }
 
 #[test]
-fn a_manifest_that_is_none_is_told() {
+fn invalid_manifest_is_reported() {
     let kubeadm = "/etc/kubernetes/manifests/etcd.yaml";
     let openshift = "/etc/kubernetes/manifests/etcd-pod.yaml";
     let rke2 = "/var/lib/rancher/rke2/server/db/etcd/config";
@@ -320,13 +334,13 @@ fn a_manifest_that_is_none_is_told() {
             "etcd's --trusted-ca-file flag is not set",
         ),
     ] {
-        let error = error_of(&[(path, text)]);
+        let error = detection_error(&[(path, text)]);
         assert!(
             error.starts_with(path) && error.contains(expected),
             "{text}: {error}"
         );
     }
-    let config = error_of(&[
+    let config = detection_error(&[
         ("/etc/rancher/k3s/config.yaml", "data-dir: [1"),
         (
             "/var/lib/rancher/k3s/server/db/etcd/config",
@@ -344,14 +358,17 @@ const ETCD: (&str, &str) = (
     "spec: {containers: [{name: etcd, args: , env: , volumeMounts: , command: [etcd, --listen-client-urls=http://127.0.0.1:2379]}], volumes: }",
 );
 
-fn of_api_server(manifest: &str, more: &[(&str, &str)]) -> FoundEtcd {
+fn locate_with_api_server(manifest: &str, more: &[(&str, &str)]) -> LocatedEtcd {
     let api_server = ("/etc/kubernetes/manifests/kube-apiserver.yaml", manifest);
     let kubelet = ("/var/lib/kubelet/config.yaml", "");
-    find(&Tree::of(&[&[ETCD, api_server, kubelet], more].concat())).unwrap()
+    locate_etcd(&FakeNodeFiles::new(
+        &[&[ETCD, api_server, kubelet], more].concat(),
+    ))
+    .unwrap()
 }
 
 #[test]
-fn the_image_of_the_api_server_says_the_version_of_kubernetes() {
+fn kubernetes_version_comes_from_api_server_image() {
     for (image, version) in [
         ("registry.k8s.io/kube-apiserver:v1.35.0", Some("v1.35.0")),
         ("registry.example:5000/kube-apiserver", None),
@@ -361,13 +378,13 @@ fn the_image_of_the_api_server_says_the_version_of_kubernetes() {
         let manifest = format!(
             "spec: {{containers: [{{name: kube-apiserver, image: '{image}', command: [kube-apiserver]}}]}}"
         );
-        let found = of_api_server(&manifest, &[]);
+        let found = locate_with_api_server(&manifest, &[]);
         assert_eq!(found.kubernetes.as_deref(), version, "{image}");
     }
 }
 
 #[test]
-fn odd_paths_of_the_api_server_cost_only_themselves() {
+fn bad_api_server_paths_do_not_affect_others() {
     let manifest = "
 spec:
   containers:
@@ -390,7 +407,7 @@ spec:
   volumes:
   - {name: adm, hostPath: {path: /host/adm/}}
 ";
-    let found = of_api_server(
+    let found = locate_with_api_server(
         &manifest.replace("    - {name: other}\n", ""),
         &[
             ("/srv/audit/policy.yaml", ""),
@@ -423,9 +440,9 @@ spec:
 }
 
 #[test]
-fn a_part_of_a_volume_is_found_on_the_node() {
+fn sub_path_mount_maps_to_host_path() {
     let manifest = "spec: {containers: [{name: kube-apiserver, command: [a, --service-account-key-file=/part/key], volumeMounts: [{name: part, mountPath: /part/key, subPath: key-1}]}], volumes: [{name: part, hostPath: {path: /host/part}}]}";
-    let found = of_api_server(manifest, &[("/host/part/key-1", "")]);
+    let found = locate_with_api_server(manifest, &[("/host/part/key-1", "")]);
     assert!(
         found.resources.contains(&"/host/part/key-1".into()),
         "{found:?}"
@@ -433,7 +450,7 @@ fn a_part_of_a_volume_is_found_on_the_node() {
 }
 
 #[test]
-fn flags_of_k3s_that_are_none_do_not_keep_etcd_from_being_found() {
+fn invalid_k3s_api_server_args_are_ignored() {
     for flags in [
         "[audit-policy-file=/a.yaml, null, 7]",
         "null",
@@ -441,7 +458,7 @@ fn flags_of_k3s_that_are_none_do_not_keep_etcd_from_being_found() {
         "7",
     ] {
         let config = format!("kube-apiserver-arg: {flags}\n");
-        let found = find(&Tree::of(&[
+        let found = locate_etcd(&FakeNodeFiles::new(&[
             ("/etc/rancher/k3s/config.yaml", &config),
             (
                 "/var/lib/rancher/k3s/server/db/etcd/config",
@@ -457,7 +474,7 @@ fn flags_of_k3s_that_are_none_do_not_keep_etcd_from_being_found() {
 }
 
 #[test]
-fn a_service_without_an_authority_is_checked_by_its_own_certificate_and_that_is_said() {
+fn service_without_ca_trusts_server_certificate_and_warns() {
     let flags = "--data-dir /srv/etcd --listen-client-urls https://127.0.0.1:2379";
     for (more, own) in [
         ("--auto-tls", "/srv/etcd/fixtures/client/cert.pem"),
@@ -466,7 +483,7 @@ fn a_service_without_an_authority_is_checked_by_its_own_certificate_and_that_is_
         let unit =
             format!("\u{feff}[Service]\r\nExecStart=/usr/bin/etcd {more} \\\r\n  {flags}\r\n");
         let unit = ("/etc/systemd/system/etcd.service", unit.as_str());
-        let found = find(&Tree::of(&[unit, (own, "")])).unwrap();
+        let found = locate_etcd(&FakeNodeFiles::new(&[unit, (own, "")])).unwrap();
         assert_eq!(found.cacert.as_deref(), Some(own));
         let said = format!("trusting only the certificate in {own}");
         assert!(
@@ -478,9 +495,9 @@ fn a_service_without_an_authority_is_checked_by_its_own_certificate_and_that_is_
 }
 
 #[test]
-fn the_data_directory_of_k0s_is_that_of_its_unit() {
+fn k0s_data_dir_comes_from_unit() {
     let unit = "[Service]\nExecStart=/usr/local/bin/k0s controller --data-dir=/data/k0s\n";
-    let found = find(&Tree::of(&[
+    let found = locate_etcd(&FakeNodeFiles::new(&[
         ("/etc/systemd/system/k0scontroller.service", unit),
         ("/data/k0s/pki/etcd/ca.crt", ""),
         ("/data/k0s/pki/apiserver-etcd-client.crt", ""),

@@ -8,19 +8,19 @@
 //! When in doubt, two backups are assigned to different incarnations. That costs the space of a few
 //! backups, whereas the opposite mistake can cost the only backup of a lost cluster.
 
-use crate::retention::rules::{Candidate, RecordedIncarnation};
+use crate::retention::rules::{BackupCandidate, RecordedIncarnation};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// etcd can persist an entry's index just before the revision that it creates
 /// (`server/etcdserver/server.go`, `getTxPostLockInsideApplyHook`).
-const SLACK: i128 = 1;
+const REVISION_SLACK: i128 = 1;
 
 /// Bounds the running time: all older incarnations are treated as one.
-const MOST: usize = 16;
+const MAX_INCARNATIONS: usize = 16;
 
 /// The result of comparing the data of two backups, up to the lower of their revisions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Past {
+pub enum HistoryComparison {
     Same,
     Different,
     /// No history that old remains to be compared.
@@ -32,7 +32,7 @@ pub enum Past {
 /// An incarnation, built up from its backups, newest first.
 struct Incarnation<'c> {
     /// The newest backup, preferring verified ones.
-    newest: &'c Candidate,
+    newest: &'c BackupCandidate,
     /// The names that backup metadata gives this incarnation.
     recorded: BTreeSet<&'c RecordedIncarnation>,
     /// The lowest revision seen per member. Revisions never decrease within an incarnation.
@@ -40,7 +40,7 @@ struct Incarnation<'c> {
 }
 
 impl<'c> Incarnation<'c> {
-    fn add(&mut self, older: &'c Candidate) {
+    fn add(&mut self, older: &'c BackupCandidate) {
         self.recorded.extend(&older.recorded_life);
         // An unverified backup may lack records, so its revision may be too low.
         if !older.verified {
@@ -54,13 +54,13 @@ impl<'c> Incarnation<'c> {
     }
 
     /// Returns whether metadata assigns `older` to this incarnation, or `None` if it does not say.
-    fn has_recorded(&self, older: &Candidate) -> Option<bool> {
+    fn has_recorded(&self, older: &BackupCandidate) -> Option<bool> {
         let own = older.recorded_life.as_ref()?;
         let is_same_node = |one: &&RecordedIncarnation| one.node == own.node;
         (self.recorded.iter().any(is_same_node)).then(|| self.recorded.contains(own))
     }
 
-    fn has_fallen_to(&self, older: &Candidate) -> bool {
+    fn has_lower_revision_than(&self, older: &BackupCandidate) -> bool {
         let lowest = self.lowest.get(older.member_id.as_str());
         lowest.is_some_and(|lowest| *lowest < older.revision)
     }
@@ -73,7 +73,10 @@ impl<'c> Incarnation<'c> {
 ///
 /// The incarnation recorded when a backup was taken has priority. Otherwise `compare` inspects the
 /// data of two backups, provided that their metadata is consistent.
-pub fn set_lives(candidates: &mut [Candidate], compare: &dyn Fn(&Candidate, &Candidate) -> Past) {
+pub fn assign_incarnations(
+    candidates: &mut [BackupCandidate],
+    compare: &dyn Fn(&BackupCandidate, &BackupCandidate) -> HistoryComparison,
+) {
     let mut newest_first: Vec<_> = (0..).zip(candidates.iter()).collect();
     newest_first.sort_by(|(_, one), (_, other)| other.order().cmp(&one.order()));
     let mut lives: Vec<Incarnation<'_>> = Vec::new();
@@ -94,15 +97,15 @@ pub fn set_lives(candidates: &mut [Candidate], compare: &dyn Fn(&Candidate, &Can
         let own = recorded.or_else(|| {
             lives.iter().position(|life| {
                 life.has_recorded(candidate).is_none()
-                    && !life.has_fallen_to(candidate)
-                    && is_one_life(life.newest, candidate, compare, &mut is_unknown)
+                    && !life.has_lower_revision_than(candidate)
+                    && is_same_incarnation(life.newest, candidate, compare, &mut is_unknown)
             })
         });
         if own.is_none() && is_unknown {
             found.insert(place, None);
             continue;
         }
-        last = own.unwrap_or(lives.len()).min(MOST - 1);
+        last = own.unwrap_or(lives.len()).min(MAX_INCARNATIONS - 1);
         found.insert(place, Some(last));
         match lives.get_mut(last) {
             Some(life) => life.add(candidate),
@@ -126,16 +129,16 @@ pub fn set_lives(candidates: &mut [Candidate], compare: &dyn Fn(&Candidate, &Can
 /// Only each incarnation's newest backup is compared, because a cluster that was restored from an
 /// older one shares its history too.
 #[must_use]
-pub fn recorded_name(
-    new: &Candidate,
+pub fn incarnation_name(
+    new: &BackupCandidate,
     node: &str,
-    candidates: &[Candidate],
-    compare: &dyn Fn(&Candidate, &Candidate) -> Past,
+    candidates: &[BackupCandidate],
+    compare: &dyn Fn(&BackupCandidate, &BackupCandidate) -> HistoryComparison,
 ) -> Option<String> {
     if new.is_empty() || !new.verified {
         return None;
     }
-    let mut newest: BTreeMap<&str, &Candidate> = BTreeMap::new();
+    let mut newest: BTreeMap<&str, &BackupCandidate> = BTreeMap::new();
     for one in candidates.iter().filter(|one| one.name != new.name) {
         let recorded = one.recorded_life.as_ref();
         let Some(recorded) = recorded.filter(|recorded| recorded.node == node) else {
@@ -151,7 +154,7 @@ pub fn recorded_name(
     let mut is_unknown = false;
     let own = lives.into_iter().find(|(_, newest)| {
         let has_fallen = newest.member_id == new.member_id && newest.revision > new.revision;
-        !has_fallen && is_one_life(new, newest, compare, &mut is_unknown)
+        !has_fallen && is_same_incarnation(new, newest, compare, &mut is_unknown)
     });
     match own {
         Some((name, _)) => Some(name.into()),
@@ -160,27 +163,27 @@ pub fn recorded_name(
     }
 }
 
-fn is_one_life(
-    newer: &Candidate,
-    older: &Candidate,
-    compare: &dyn Fn(&Candidate, &Candidate) -> Past,
+fn is_same_incarnation(
+    newer: &BackupCandidate,
+    older: &BackupCandidate,
+    compare: &dyn Fn(&BackupCandidate, &BackupCandidate) -> HistoryComparison,
     is_unknown: &mut bool,
 ) -> bool {
     let is_other = |(one, other): (&String, &String)| one != other;
     let is_other_cluster = newer.cluster_id != older.cluster_id
         || (newer.cluster_uid.as_ref().zip(older.cluster_uid.as_ref())).is_some_and(is_other);
-    if is_other_cluster || !fits_one_log(newer, older) {
+    if is_other_cluster || !fits_same_raft_log(newer, older) {
         return false;
     }
     match compare(newer, older) {
-        Past::Same => true,
-        Past::Different => false,
+        HistoryComparison::Same => true,
+        HistoryComparison::Different => false,
         // A freshly reset etcd looks like a lagging member. If it has passed the old revision, it
         // still has far fewer keys.
-        Past::Gone => newer.revision >= older.revision && newer.keys >= older.keys / 2,
+        HistoryComparison::Gone => newer.revision >= older.revision && newer.keys >= older.keys / 2,
         // A corrupt backup stays unreadable, which would leave all older ones unassigned.
-        Past::Unreadable if !newer.verified => false,
-        Past::Unreadable => {
+        HistoryComparison::Unreadable if !newer.verified => false,
+        HistoryComparison::Unreadable => {
             *is_unknown = true;
             false
         }
@@ -190,7 +193,7 @@ fn is_one_life(
 /// Returns whether both backups can be states of the same Raft log. All members apply the same
 /// entries in order, and an entry creates at most one revision. A restore resets the index, but not
 /// the revision.
-fn fits_one_log(one: &Candidate, other: &Candidate) -> bool {
+fn fits_same_raft_log(one: &BackupCandidate, other: &BackupCandidate) -> bool {
     let (Some(index), Some(other_index)) = (one.consistent_index, other.consistent_index) else {
         return true;
     };
@@ -199,6 +202,6 @@ fn fits_one_log(one: &Candidate, other: &Candidate) -> bool {
     // Count from the earlier state to the later one.
     let revisions = if entries < 0 { -revisions } else { revisions };
     // At the same index, either state can be the earlier one.
-    let least = if entries == 0 { -SLACK } else { 0 };
-    (least..=entries.abs() + SLACK).contains(&revisions)
+    let least = if entries == 0 { -REVISION_SLACK } else { 0 };
+    (least..=entries.abs() + REVISION_SLACK).contains(&revisions)
 }

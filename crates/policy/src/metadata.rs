@@ -14,7 +14,7 @@ use text::hex::hex;
 pub const VERSION: u32 = 2;
 
 /// The first format version in which metadata includes its own SHA-256.
-const FIRST_WITH_DIGEST: u32 = 2;
+const FIRST_VERSION_WITH_DIGEST: u32 = 2;
 /// Precedes the 64 hex digits of the checksum, in the last field of the file.
 const DIGEST_KEY: &str = "\"record_sha256\": \"";
 const DIGEST_DIGITS: usize = 64;
@@ -23,13 +23,13 @@ const DIGEST_DIGITS: usize = 64;
 pub const ON_DEMAND: &str = "on-demand";
 
 /// The stored note about etcd v2 API data. Other versions compare this text, so it must not change;
-/// display it with [`Record::omissions`].
-pub const V2_DATA: &str = "etcd has data in its old API v2. No snapshot contains it, and etcd 3.6 does not start with it. If a program still needs it, let that program keep it elsewhere. Else delete it";
+/// display it with [`BackupMetadata::omissions`].
+pub const V2_DATA_NOTE: &str = "etcd has data in its old API v2. No snapshot contains it, and etcd 3.6 does not start with it. If a program still needs it, let that program keep it elsewhere. Else delete it";
 
-/// Returns the display text for an entry of [`Record::not_backed_up`].
+/// Returns the display text for an entry of [`BackupMetadata::not_backed_up`].
 fn not_backed_up_text(stored: &str) -> &str {
     match stored {
-        V2_DATA => {
+        V2_DATA_NOTE => {
             "etcd contains legacy v2 API data, which is not included in snapshots and \
              prevents etcd 3.6 from starting. Migrate the data if an application still \
              needs it; otherwise delete it"
@@ -40,7 +40,7 @@ fn not_backed_up_text(stored: &str) -> &str {
 
 /// Returns whether `name` is a valid name for a `Backup` resource, that is, a lowercase DNS name.
 #[must_use]
-pub fn is_origin(name: &str) -> bool {
+pub fn is_valid_origin(name: &str) -> bool {
     const MAX_BYTES: usize = 253;
     let is_label = |label: &str| {
         let ends = [label.bytes().next(), label.bytes().last()];
@@ -55,7 +55,7 @@ pub fn is_origin(name: &str) -> bool {
 
 /// The metadata of a backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Record {
+pub struct BackupMetadata {
     /// The format version.
     pub version: u32,
     /// Orders the backups of a repository, independently of the clock.
@@ -78,11 +78,11 @@ pub struct Record {
     /// What is not backed up on the node, and why: other etcd clusters, or v2 API data.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub not_backed_up: Vec<String>,
-    pub member: MemberRecord,
+    pub member: MemberMetadata,
     /// The Kubernetes cluster's identity. Absent in older metadata, without Kubernetes, and if
     /// namespaces are encrypted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub cluster: Option<ClusterRecord>,
+    pub cluster: Option<ClusterMetadata>,
     /// The cluster incarnation, named after its first backup on this node. Absent in older metadata
     /// and for an empty etcd.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -92,10 +92,10 @@ pub struct Record {
     /// Whether the backup is known to contain every change acknowledged before the run. This
     /// requires a quorum.
     pub linearized: bool,
-    pub snapshot: SnapshotRecord,
+    pub snapshot: SnapshotMetadata,
     /// Absent in older metadata.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub space: Option<SpaceRecord>,
+    pub space: Option<QuotaUsage>,
     /// The hex SHA-256 of each file in the backup, except the metadata.
     pub sha256: BTreeMap<String, String>,
     /// The total size of the backup's files, except the metadata.
@@ -148,7 +148,7 @@ pub struct Record {
     pub took_ms: BTreeMap<String, u64>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
-    /// The SHA-256 of this file with these 64 hex digits zeroed. Set by [`Record::to_json`], and
+    /// The SHA-256 of this file with these 64 hex digits zeroed. Set by [`BackupMetadata::to_json`], and
     /// required since version 2.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub record_sha256: Option<String>,
@@ -156,7 +156,7 @@ pub struct Record {
 
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub enum RecordError {
+pub enum MetadataError {
     #[error(transparent)]
     Json(#[from] serde_json::Error),
     #[error("the backup metadata is corrupt: expected SHA-256 {expected}, found {found}")]
@@ -168,7 +168,7 @@ pub enum RecordError {
     NoDigest { version: u32 },
 }
 
-impl Record {
+impl BackupMetadata {
     /// Returns what the backup does not contain, worded for display.
     pub fn omissions(&self) -> impl Iterator<Item = &str> {
         self.not_backed_up.iter().map(|one| not_backed_up_text(one))
@@ -189,12 +189,12 @@ impl Record {
     /// Returns why the backup does not count as verified.
     #[must_use]
     pub fn problem(&self) -> Option<&str> {
-        self.damage.as_deref().or(self.flaw())
+        self.damage.as_deref().or(self.source_defect())
     }
 
     /// Returns what was already wrong with the snapshot when etcd sent it.
     #[must_use]
-    pub fn flaw(&self) -> Option<&str> {
+    pub fn source_defect(&self) -> Option<&str> {
         self.incomplete
             .as_deref()
             .or(self.not_restorable.as_deref())
@@ -202,7 +202,7 @@ impl Record {
 
     /// Serializes the metadata, including its checksum.
     pub fn to_json(&self) -> Result<Vec<u8>, serde_json::Error> {
-        let record = Record {
+        let record = BackupMetadata {
             record_sha256: Some("0".repeat(DIGEST_DIGITS)),
             ..self.clone()
         };
@@ -212,11 +212,11 @@ impl Record {
     }
 
     /// Parses the metadata and verifies its checksum.
-    pub fn from_json(json: &[u8]) -> Result<Record, RecordError> {
-        let record: Record = serde_json::from_slice(json)?;
+    pub fn from_json(json: &[u8]) -> Result<BackupMetadata, MetadataError> {
+        let record: BackupMetadata = serde_json::from_slice(json)?;
         match &record.record_sha256 {
-            None if record.version == 0 || record.version >= FIRST_WITH_DIGEST => {
-                Err(RecordError::NoDigest {
+            None if record.version == 0 || record.version >= FIRST_VERSION_WITH_DIGEST => {
+                Err(MetadataError::NoDigest {
                     version: record.version,
                 })
             }
@@ -224,13 +224,13 @@ impl Record {
             Some(expected) => {
                 let found = std::str::from_utf8(json)
                     .ok()
-                    .and_then(digest_of)
+                    .and_then(compute_digest)
                     .map(|(found, _)| found);
                 let found = found.unwrap_or_default();
                 if found == *expected {
                     return Ok(record);
                 }
-                Err(RecordError::Changed {
+                Err(MetadataError::Changed {
                     found,
                     expected: expected.chars().take(DIGEST_DIGITS).collect(),
                 })
@@ -242,7 +242,7 @@ impl Record {
 /// Replaces the 64-character checksum in serialized metadata with the correct one.
 #[must_use]
 pub fn with_digest(text: &str) -> String {
-    match digest_of(text) {
+    match compute_digest(text) {
         Some((digest, place)) => {
             let (before, rest) = text.split_at(place);
             format!(
@@ -255,7 +255,7 @@ pub fn with_digest(text: &str) -> String {
 }
 
 /// Returns the SHA-256 of `text` with its last checksum zeroed, and that checksum's offset.
-fn digest_of(text: &str) -> Option<(String, usize)> {
+fn compute_digest(text: &str) -> Option<(String, usize)> {
     let place = text.rfind(DIGEST_KEY)? + DIGEST_KEY.len();
     let rest = text.get(place + DIGEST_DIGITS..)?;
     let mut hash = Context::new(&SHA256);
@@ -267,7 +267,7 @@ fn digest_of(text: &str) -> Option<(String, usize)> {
 
 /// The member that a backup was taken from.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MemberRecord {
+pub struct MemberMetadata {
     /// In hexadecimal.
     pub id: String,
     /// Empty if the member is not in the member list.
@@ -280,7 +280,7 @@ pub struct MemberRecord {
 
 /// A cluster's identity, from its `kube-system` namespace. Restores and clones preserve it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ClusterRecord {
+pub struct ClusterMetadata {
     pub uid: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub created_at: Option<Timestamp>,
@@ -297,7 +297,7 @@ pub struct ClusterMember {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SnapshotRecord {
+pub struct SnapshotMetadata {
     /// The revision of the last record.
     pub revision: i64,
     /// The revision up to which history is compacted, or -1.
@@ -319,7 +319,7 @@ pub struct SnapshotRecord {
     pub storage_version: Option<String>,
 }
 
-impl SnapshotRecord {
+impl SnapshotMetadata {
     /// Returns the highest revision that the member is known to have reached.
     ///
     /// Before etcd 3.5.16, compaction removes a final tombstone, which lowers the last record's
@@ -342,7 +342,7 @@ impl SnapshotRecord {
 
 /// etcd's quota usage at the time of a backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SpaceRecord {
+pub struct QuotaUsage {
     /// Whether etcd was rejecting writes because of a `NOSPACE` alarm.
     pub full: bool,
     /// The size that the database would have after defragmentation.
@@ -355,12 +355,12 @@ pub struct SpaceRecord {
     pub unknown_quotas: u64,
     /// Absent unless the database grows enough for a forecast.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub forecast: Option<ForecastRecord>,
+    pub forecast: Option<QuotaForecast>,
 }
 
 /// A projection of when etcd will reach its quota at its recent growth rate.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ForecastRecord {
+pub struct QuotaForecast {
     pub full_at: Timestamp,
     /// The fastest-growing resource, as `etcd-lifeboat top` names it.
     pub resource: String,
@@ -450,7 +450,7 @@ words! {
 }
 
 #[must_use]
-pub fn names_of(levels: &[Level], separator: &str) -> String {
+pub fn join_level_names(levels: &[Level], separator: &str) -> String {
     let names: Vec<_> = levels.iter().map(Level::name).collect();
     names.join(separator)
 }
@@ -460,9 +460,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_origin_is_a_name_that_a_backup_can_have() {
+    fn origin_must_be_a_dns_name() {
         for name in ["default", "on-demand", "a", "a.b-c.9", &"a".repeat(253)] {
-            assert!(is_origin(name), "{name}");
+            assert!(is_valid_origin(name), "{name}");
         }
         let long = "a".repeat(254);
         for name in [
@@ -479,7 +479,7 @@ mod tests {
             "ä",
             &long,
         ] {
-            assert!(!is_origin(name), "{name:?}");
+            assert!(!is_valid_origin(name), "{name:?}");
         }
     }
 }

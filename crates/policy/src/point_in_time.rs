@@ -4,23 +4,23 @@ use jiff::civil::{Date, DateTime, Time};
 use jiff::tz::TimeZone;
 use jiff::{Span, Timestamp, Zoned};
 
-const BACKUP_NAME: &str = "%Y-%m-%d_%H%M%S";
+const BACKUP_NAME_FORMAT: &str = "%Y-%m-%d_%H%M%S";
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{0:?} is not a valid time; use a format such as 1h (one hour ago), yesterday, \
      \"yesterday 22:00\", \"2026-12-20 22:00\" or 2026-12-20T22:00:00Z"
 )]
-pub struct NotATime(String);
+pub struct ParseTimeError(String);
 
 /// Parses `1h` (ago), `yesterday 22:00`, `22:00`, `2026-12-20 22:00` in the zone of `now`, RFC
 /// 3339, or a backup name. Future times are accepted, because this machine's clock may be wrong.
-pub fn moment(text: &str, now: &Zoned) -> Result<Timestamp, NotATime> {
+pub fn parse_time(text: &str, now: &Zoned) -> Result<Timestamp, ParseTimeError> {
     let text = text.trim();
-    read(text, now).ok_or_else(|| NotATime(text.into()))
+    try_parse(text, now).ok_or_else(|| ParseTimeError(text.into()))
 }
 
-fn read(text: &str, now: &Zoned) -> Option<Timestamp> {
+fn try_parse(text: &str, now: &Zoned) -> Option<Timestamp> {
     let lower = text.to_ascii_lowercase();
     let zone = now.time_zone();
     let at = |date: Date, time: Time| {
@@ -37,7 +37,7 @@ fn read(text: &str, now: &Zoned) -> Option<Timestamp> {
     if let Ok(time) = text.parse::<Timestamp>() {
         return Some(time);
     }
-    if let Ok(name) = DateTime::strptime(BACKUP_NAME, text) {
+    if let Ok(name) = DateTime::strptime(BACKUP_NAME_FORMAT, text) {
         return Some(name.to_zoned(TimeZone::UTC).ok()?.timestamp());
     }
     let (day, time) = match lower.split_once(char::is_whitespace) {
@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_read_as_people_write_them() {
+    fn parses_common_time_formats() {
         let now: Zoned = "2026-12-21T09:30:00+01:00[Europe/Berlin]".parse().unwrap();
         for (text, expected) in [
             ("2026-12-20T22:00:00Z", "2026-12-20T22:00:00Z"),
@@ -117,7 +117,7 @@ mod tests {
             ("2026-11-22_031500", "2026-11-22T03:15:00Z"),
             ("now", "2026-12-21T08:30:00Z"),
         ] {
-            let found = moment(text, &now).unwrap_or_else(|error| panic!("{error}"));
+            let found = parse_time(text, &now).unwrap_or_else(|error| panic!("{error}"));
             assert_eq!(found.to_string(), expected, "{text}");
         }
         for text in [
@@ -131,8 +131,8 @@ mod tests {
             "2026-12-20 22:00:05 PST",
             "h",
         ] {
-            assert!(moment(text, &now).is_err(), "{text}");
+            assert!(parse_time(text, &now).is_err(), "{text}");
         }
-        assert!(moment("2027-01-01", &now).unwrap() > now.timestamp());
+        assert!(parse_time("2027-01-01", &now).unwrap() > now.timestamp());
     }
 }

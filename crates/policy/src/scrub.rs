@@ -7,10 +7,10 @@
 use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeMap;
 
-const EVERY: SignedDuration = SignedDuration::from_hours(24);
+const SCRUB_INTERVAL: SignedDuration = SignedDuration::from_hours(24);
 
 #[derive(Debug, Clone)]
-pub struct KeptBackup {
+pub struct ScrubCandidate {
     pub name: String,
     /// When the backup was verified.
     pub finished_at: Timestamp,
@@ -20,7 +20,7 @@ pub struct KeptBackup {
 
 /// The backups to scrub today.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Due {
+pub struct ScrubPlan {
     /// The least recently read backup.
     pub next: Option<String>,
     /// The other backups that are believed intact. They are scrubbed if `next` is corrupt, because
@@ -34,24 +34,28 @@ pub struct Due {
 /// Returns the backups to scrub now, or none if one was scrubbed within a day. `read` holds the
 /// time of each backup's last scrub.
 #[must_use]
-pub fn due(kept: &[KeptBackup], read: &BTreeMap<String, Timestamp>, now: Timestamp) -> Due {
+pub fn plan_scrub(
+    kept: &[ScrubCandidate],
+    read: &BTreeMap<String, Timestamp>,
+    now: Timestamp,
+) -> ScrubPlan {
     // Ignore future timestamps, which come from a wrong clock.
     let known = |at: &Timestamp| *at <= now;
-    let is_recent = |at: Timestamp| now.duration_since(at) < EVERY;
+    let is_recent = |at: Timestamp| now.duration_since(at) < SCRUB_INTERVAL;
     if read.values().copied().filter(known).any(is_recent) {
-        return Due::default();
+        return ScrubPlan::default();
     }
-    let last_read = |one: &KeptBackup| {
+    let last_read = |one: &ScrubCandidate| {
         let times = [Some(one.finished_at), read.get(&one.name).copied()];
         times.into_iter().flatten().filter(known).max()
     };
     let mut order: Vec<_> = kept.iter().collect();
     order.sort_by_key(|one| last_read(one));
     let (damaged, whole): (Vec<_>, Vec<_>) = order.into_iter().partition(|one| one.is_damaged);
-    let names = |all: &[&KeptBackup]| all.iter().map(|one| one.name.clone()).collect();
-    let mut due = Due {
+    let names = |all: &[&ScrubCandidate]| all.iter().map(|one| one.name.clone()).collect();
+    let mut due = ScrubPlan {
         damaged: names(&damaged),
-        ..Due::default()
+        ..ScrubPlan::default()
     };
     if let Some((next, others)) = whole.split_first()
         && !last_read(next).is_some_and(is_recent)
@@ -70,8 +74,8 @@ mod tests {
         Timestamp::from_second(hour * 3600).unwrap()
     }
 
-    fn kept(all: &[(&str, i64)]) -> Vec<KeptBackup> {
-        let all = all.iter().map(|(name, finished)| KeptBackup {
+    fn kept(all: &[(&str, i64)]) -> Vec<ScrubCandidate> {
+        let all = all.iter().map(|(name, finished)| ScrubCandidate {
             name: (*name).into(),
             finished_at: hour(*finished),
             is_damaged: false,
@@ -80,12 +84,12 @@ mod tests {
     }
 
     #[test]
-    fn each_kept_backup_gets_its_turn_one_a_day() {
+    fn scrubs_one_backup_per_day_in_rotation() {
         let kept = kept(&[("a", 0), ("b", 1), ("c", 2)]);
         let mut read = BTreeMap::new();
         let mut order = Vec::new();
         for now in 3..24 * 8 {
-            if let Some(name) = due(&kept, &read, hour(now)).next {
+            if let Some(name) = plan_scrub(&kept, &read, hour(now)).next {
                 read.insert(name.clone(), hour(now));
                 order.push((name, now));
             }
@@ -96,12 +100,12 @@ mod tests {
     }
 
     #[test]
-    fn what_was_proven_today_is_not_read_again_and_a_damaged_one_keeps_no_other_from_its_turn() {
+    fn recent_and_corrupt_backups_are_not_next() {
         let mut all = kept(&[("a", 30), ("b", 47), ("c", 40)]);
         let nothing = BTreeMap::new();
-        assert_eq!(due(&all, &nothing, hour(48)), Due::default());
+        assert_eq!(plan_scrub(&all, &nothing, hour(48)), ScrubPlan::default());
         all[2].is_damaged = true;
-        let found = due(&all, &nothing, hour(54));
+        let found = plan_scrub(&all, &nothing, hour(54));
         assert_eq!(found.next.as_deref(), Some("a"));
         assert_eq!(
             (found.others, found.damaged),
@@ -110,9 +114,9 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_was_wrong_keeps_no_backup_from_being_read() {
+    fn future_timestamps_do_not_block_scrubbing() {
         let all = kept(&[("a", 9000)]);
         let read = BTreeMap::from([("a".to_string(), hour(9001))]);
-        assert_eq!(due(&all, &read, hour(48)).next.as_deref(), Some("a"));
+        assert_eq!(plan_scrub(&all, &read, hour(48)).next.as_deref(), Some("a"));
     }
 }

@@ -1,24 +1,24 @@
 //! Selects the backup to restore when the user has not named one.
 
-use crate::retention::rules::Candidate;
+use crate::retention::rules::BackupCandidate;
 use jiff::SignedDuration;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// An incarnation that has lasted this long is assumed to be the intended one.
-const SETTLED: SignedDuration = SignedDuration::from_hours(24);
+const SETTLED_AFTER: SignedDuration = SignedDuration::from_hours(24);
 
 /// How long a lost cluster is still offered as an alternative.
-const MISSED: SignedDuration = SignedDuration::from_hours(32 * 24);
-const MOST_OTHERS: usize = 3;
+const LOST_CLUSTER_WINDOW: SignedDuration = SignedDuration::from_hours(32 * 24);
+const MAX_ALTERNATIVES: usize = 3;
 
 /// The backup that `latest` resolves to.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Latest<'c> {
-    pub best: &'c Candidate,
+pub struct LatestSelection<'c> {
+    pub best: &'c BackupCandidate,
     /// The newest backups of other incarnations that the user might mean, newest first. They exist
     /// if etcd was reset or restored less than a day ago, or was rebuilt in recent weeks and has
     /// had much less data since.
-    pub others: Vec<&'c Candidate>,
+    pub others: Vec<&'c BackupCandidate>,
 }
 
 /// Resolves `latest` to the newest state of the current incarnation once that has lasted a day, and
@@ -26,10 +26,10 @@ pub struct Latest<'c> {
 ///
 /// `cluster_uid` returns an ID that lasts as long as a cluster's data. It is called only if there
 /// are several incarnations.
-pub fn latest(
-    candidates: &[Candidate],
-    cluster_uid: impl FnMut(&Candidate) -> Option<String>,
-) -> Option<Latest<'_>> {
+pub fn select_latest(
+    candidates: &[BackupCandidate],
+    cluster_uid: impl FnMut(&BackupCandidate) -> Option<String>,
+) -> Option<LatestSelection<'_>> {
     let with_data = || {
         candidates
             .iter()
@@ -37,29 +37,34 @@ pub fn latest(
     };
     let running = with_data().max_by_key(|one| one.order());
     let settled = running.filter(|_| is_settled(candidates));
-    let meant = lives_that_are_meant(candidates);
+    let meant = plausible_incarnations(candidates);
     let best = match settled {
         Some(running) => {
             let of_life = with_data().filter(|one| one.life == running.life);
             of_life.max_by_key(|one| by_revision(one))?
         }
-        None => with_most_data(best(candidates, &meant, cluster_uid)?, candidates, &meant),
+        None => with_most_data(
+            most_complete(candidates, &meant, cluster_uid)?,
+            candidates,
+            &meant,
+        ),
     };
     let of_best = candidates.iter().filter(|one| one.life == best.life);
     let began_at = of_best.map(|one| one.revision).min()?;
-    let is_possible = |one: &&Candidate| {
+    let is_possible = |one: &&BackupCandidate| {
         let is_running = running.is_some_and(|running| running.life == one.life);
         let age = running.map(|running| running.started_at.duration_since(one.started_at));
         // A cluster that was cleaned up, or restored to before a flood of objects, also has fewer
         // keys.
         let uids = one.cluster_uid.as_ref().zip(best.cluster_uid.as_ref());
         let is_lost = uids.map_or(one.revision > began_at, |(one, best)| one != best);
-        let is_missed = is_lost && age.is_some_and(|age| age < MISSED) && one.keys / 2 > best.keys;
+        let is_missed =
+            is_lost && age.is_some_and(|age| age < LOST_CLUSTER_WINDOW) && one.keys / 2 > best.keys;
         let is_meant = settled.is_none() && meant.contains(&one.life);
         one.life != best.life
             && (is_missed || is_meant && (is_running || one.keys >= best.keys / 2))
     };
-    let mut newest: BTreeMap<Option<usize>, &Candidate> = BTreeMap::new();
+    let mut newest: BTreeMap<Option<usize>, &BackupCandidate> = BTreeMap::new();
     for one in with_data().filter(is_possible) {
         let known = newest.entry(one.life).or_insert(one);
         if by_revision(one) > by_revision(known) {
@@ -68,12 +73,12 @@ pub fn latest(
     }
     let mut others: Vec<_> = newest.into_values().collect();
     others.sort_by_key(|one| std::cmp::Reverse(one.order()));
-    others.truncate(MOST_OTHERS);
-    Some(Latest { best, others })
+    others.truncate(MAX_ALTERNATIVES);
+    Some(LatestSelection { best, others })
 }
 
 /// Returns the incarnations back to the last one that lasted a day. Older ones are not plausible.
-fn lives_that_are_meant(candidates: &[Candidate]) -> BTreeSet<Option<usize>> {
+fn plausible_incarnations(candidates: &[BackupCandidate]) -> BTreeSet<Option<usize>> {
     let mut lives: BTreeMap<usize, (u64, SignedDuration)> = BTreeMap::new();
     for one in candidates.iter().filter(|one| !one.is_empty()) {
         let Some(life) = one.life else { continue };
@@ -89,7 +94,7 @@ fn lives_that_are_meant(candidates: &[Candidate]) -> BTreeSet<Option<usize>> {
     let mut meant = BTreeSet::from([None]);
     for (life, (_, lasted)) in newest_first {
         meant.insert(Some(life));
-        if lasted >= SETTLED {
+        if lasted >= SETTLED_AFTER {
             break;
         }
     }
@@ -98,10 +103,10 @@ fn lives_that_are_meant(candidates: &[Candidate]) -> BTreeSet<Option<usize>> {
 
 /// Prefers an incarnation with far more keys over `best`, because a restore can bump the revision.
 fn with_most_data<'c>(
-    best: &'c Candidate,
-    candidates: &'c [Candidate],
+    best: &'c BackupCandidate,
+    candidates: &'c [BackupCandidate],
     meant: &BTreeSet<Option<usize>>,
-) -> &'c Candidate {
+) -> &'c BackupCandidate {
     let others = candidates
         .iter()
         .filter(|one| one.verified && one.life != best.life && meant.contains(&one.life));
@@ -114,7 +119,7 @@ fn with_most_data<'c>(
 /// Returns whether the current incarnation has lasted a day, after which scripts get its data
 /// instead of its predecessor's.
 #[must_use]
-pub fn is_settled(candidates: &[Candidate]) -> bool {
+pub fn is_settled(candidates: &[BackupCandidate]) -> bool {
     let Some(newest) = candidates.iter().max_by_key(|one| one.order()) else {
         return false;
     };
@@ -131,7 +136,7 @@ pub fn is_settled(candidates: &[Candidate]) -> bool {
     });
     since
         .min()
-        .is_some_and(|since| newest.started_at.duration_since(since) >= SETTLED)
+        .is_some_and(|since| newest.started_at.duration_since(since) >= SETTLED_AFTER)
 }
 
 /// Returns the verified backup with the most of the cluster's data.
@@ -140,13 +145,13 @@ pub fn is_settled(candidates: &[Candidate]) -> bool {
 /// older data without a revision bump lowers the revision, and then the newest backup after the
 /// restore is the right one. Resetting etcd also lowers it, but then the earlier backup is right.
 /// `cluster_uid` distinguishes the two cases.
-fn best<'c>(
-    candidates: &'c [Candidate],
+fn most_complete<'c>(
+    candidates: &'c [BackupCandidate],
     meant: &BTreeSet<Option<usize>>,
-    mut cluster_uid: impl FnMut(&Candidate) -> Option<String>,
-) -> Option<&'c Candidate> {
-    let mut newest: BTreeMap<Option<usize>, &Candidate> = BTreeMap::new();
-    let is_meant = |one: &&Candidate| one.verified && meant.contains(&one.life);
+    mut cluster_uid: impl FnMut(&BackupCandidate) -> Option<String>,
+) -> Option<&'c BackupCandidate> {
+    let mut newest: BTreeMap<Option<usize>, &BackupCandidate> = BTreeMap::new();
+    let is_meant = |one: &&BackupCandidate| one.verified && meant.contains(&one.life);
     for candidate in candidates.iter().filter(is_meant) {
         let known = newest.entry(candidate.life).or_insert(candidate);
         if by_revision(candidate) > by_revision(known) {
@@ -172,7 +177,7 @@ fn best<'c>(
 
 /// Explains why `best` was selected, and why the most recent backup was not, if it is another one.
 #[must_use]
-pub fn explained(best: &Candidate, candidates: &[Candidate]) -> String {
+pub fn explain_selection(best: &BackupCandidate, candidates: &[BackupCandidate]) -> String {
     let last = candidates.iter().max_by_key(|one| one.order());
     let Some(last) = last.filter(|last| last.name != best.name) else {
         let all = candidates.iter().map(|one| one.life).collect();
@@ -208,21 +213,21 @@ pub fn explained(best: &Candidate, candidates: &[Candidate]) -> String {
     )
 }
 
-fn by_revision(candidate: &Candidate) -> (i64, u64) {
+fn by_revision(candidate: &BackupCandidate) -> (i64, u64) {
     (candidate.revision, candidate.sequence)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::incarnation::{Past, set_lives};
+    use crate::incarnation::{HistoryComparison, assign_incarnations};
     use jiff::Timestamp;
 
     /// Builds one member's backups from their names, cluster IDs and revisions.
-    fn candidates(all: &[(&str, &str, i64)]) -> Vec<Candidate> {
+    fn candidates(all: &[(&str, &str, i64)]) -> Vec<BackupCandidate> {
         let candidates = (0..)
             .zip(all)
-            .map(|(place, (name, cluster, revision))| Candidate {
+            .map(|(place, (name, cluster, revision))| BackupCandidate {
                 name: (*name).into(),
                 sequence: place,
                 origin: "default".into(),
@@ -241,26 +246,26 @@ mod tests {
                 disk_bytes: 0,
             });
         let mut candidates: Vec<_> = candidates.collect();
-        set_lives(&mut candidates, &|_, _| Past::Same);
+        assign_incarnations(&mut candidates, &|_, _| HistoryComparison::Same);
         candidates
     }
 
     fn best_alone(
-        all: &[Candidate],
-        uid: impl FnMut(&Candidate) -> Option<String>,
-    ) -> Option<&Candidate> {
-        best(all, &lives_that_are_meant(all), uid)
+        all: &[BackupCandidate],
+        uid: impl FnMut(&BackupCandidate) -> Option<String>,
+    ) -> Option<&BackupCandidate> {
+        most_complete(all, &plausible_incarnations(all), uid)
     }
 
     /// Uses the first letter of each name as its cluster UID; `x` means none.
     fn best_of(all: &[(&str, &str, i64)]) -> String {
-        let uid = |one: &Candidate| Some(one.name[..1].to_string()).filter(|uid| uid != "x");
+        let uid = |one: &BackupCandidate| Some(one.name[..1].to_string()).filter(|uid| uid != "x");
         let candidates = candidates(all);
-        latest(&candidates, uid).unwrap().best.name.clone()
+        select_latest(&candidates, uid).unwrap().best.name.clone()
     }
 
     #[test]
-    fn the_highest_revision_is_the_best_as_long_as_a_cluster_lives() {
+    fn highest_revision_wins_within_incarnation() {
         assert_eq!(best_of(&[("a1", "c", 100), ("a2", "c", 200)]), "a2");
         // Several members write to one directory.
         assert_eq!(best_of(&[("a1", "c", 210), ("a2", "c", 210)]), "a2");
@@ -268,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_restore_of_older_data_a_backup_from_before_it_is_never_the_best() {
+    fn pre_restore_backup_never_wins() {
         let restored = [
             ("a1", "c", 1_000_000),
             ("a2", "c", 900_000),
@@ -285,14 +290,14 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_was_ahead_makes_no_backup_from_before_a_restore_the_best() {
+    fn fast_clock_does_not_favor_pre_restore_backup() {
         let mut all = candidates(&[("a1", "c", 100), ("a2", "d", 1_000_000_100)]);
         all[0].started_at = Timestamp::from_second(9_999_999).unwrap();
         assert_eq!(best_alone(&all, |_| Some("a".into())).unwrap().name, "a2");
     }
 
     #[test]
-    fn an_etcd_that_began_again_with_nothing_is_never_the_best() {
+    fn reset_etcd_never_wins() {
         let emptied = [("a1", "c", 1_000_000), ("b2", "c", 500), ("b3", "c", 600)];
         assert_eq!(best_of(&emptied), "a1");
         // Restored first, and then reset.
@@ -308,9 +313,9 @@ mod tests {
     }
 
     #[test]
-    fn the_reason_names_the_backup_that_was_made_last_if_it_is_another() {
-        let of = |all: &[Candidate]| {
-            explained(
+    fn explanation_names_skipped_newer_backup() {
+        let of = |all: &[BackupCandidate]| {
+            explain_selection(
                 best_alone(all, |one| Some(one.name[..1].into())).unwrap(),
                 all,
             )
@@ -326,14 +331,14 @@ mod tests {
         ));
         let mut behind = candidates(&[("a1", "c", 1000), ("a2", "c", 990)]);
         behind[1].member_id = "2".into();
-        set_lives(&mut behind, &|_, _| Past::Same);
+        assign_incarnations(&mut behind, &|_, _| HistoryComparison::Same);
         assert!(
             of(&behind).contains("a2 is more recent but contains data only up to revision 990")
         );
     }
 
     #[test]
-    fn a_cluster_that_has_lived_for_a_day_is_the_latest_one_whatever_was_restored_before() {
+    fn settled_cluster_wins_over_earlier_restores() {
         // The wrong backup was restored with a revision bump, and then the old data directory was
         // reinstated. Only the time shows which is intended.
         let mut all = candidates(&[
@@ -343,8 +348,8 @@ mod tests {
             ("x4", "c", 120),
         ]);
         (all[0].keys, all[1].keys, all[2].keys, all[3].keys) = (100, 10, 110, 120);
-        let of = |all: &[Candidate]| {
-            let latest = latest(all, |_| None).unwrap();
+        let of = |all: &[BackupCandidate]| {
+            let latest = select_latest(all, |_| None).unwrap();
             let names = std::iter::once(latest.best).chain(latest.others);
             names.map(|one| one.name.clone()).collect::<Vec<_>>()
         };
@@ -355,11 +360,11 @@ mod tests {
     }
 
     #[test]
-    fn who_comes_after_the_weekend_is_asked_if_most_data_is_missing() {
+    fn lost_cluster_is_offered_if_most_data_is_missing() {
         let mut all = candidates(&[("a1", "c", 1000), ("b2", "c", 5), ("b3", "c", 60)]);
         (all[0].keys, all[2].keys) = (100, 10);
-        let of = |all: &[Candidate]| {
-            let latest = latest(all, |_| None).unwrap();
+        let of = |all: &[BackupCandidate]| {
+            let latest = select_latest(all, |_| None).unwrap();
             let names = std::iter::once(latest.best).chain(latest.others);
             names.map(|one| one.name.clone()).collect::<Vec<_>>()
         };
@@ -375,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_asked_for_weeks_because_a_cluster_was_cleaned_up_or_restored() {
+    fn cleanup_or_restore_offers_no_alternatives() {
         let others = |revision, uid: Option<&str>| {
             let later = [("a2", "d", revision), ("a3", "d", revision + 1)];
             let mut all = candidates(&[("a1", "c", 1000), later[0], later[1]]);
@@ -384,7 +389,7 @@ mod tests {
             for one in &mut all {
                 one.cluster_uid = uid.map(String::from);
             }
-            latest(&all, |_| None).unwrap().others.len()
+            select_latest(&all, |_| None).unwrap().others.len()
         };
         assert_eq!([others(2000, None), others(500, Some("a"))], [0, 0]);
         assert_eq!(others(500, None), 1);
@@ -392,21 +397,21 @@ mod tests {
         let mut all = candidates(&[("a1", "c", 1000), ("a2", "c", 5), ("a3", "c", 2000)]);
         (all[0].keys, all[2].keys) = (100, 10);
         all[2].started_at = Timestamp::from_second(100_000).unwrap();
-        assert_eq!(latest(&all, |_| None).unwrap().others.len(), 1);
+        assert_eq!(select_latest(&all, |_| None).unwrap().others.len(), 1);
     }
 
     #[test]
-    fn of_a_lost_cluster_the_member_that_had_most_is_offered() {
+    fn lost_cluster_offers_its_highest_revision() {
         let lost = [("a1", "c", 1000), ("a2", "c", 700)];
         let mut all = candidates(&[lost[0], lost[1], ("b3", "d", 5), ("b4", "d", 6)]);
         // This member was partitioned, and took the last backup.
         (all[1].life, all[0].keys, all[1].keys) = (all[0].life, 100, 100);
         all[3].started_at = Timestamp::from_second(100_000).unwrap();
-        assert_eq!(latest(&all, |_| None).unwrap().others[0].name, "a1");
+        assert_eq!(select_latest(&all, |_| None).unwrap().others[0].name, "a1");
     }
 
     #[test]
-    fn after_several_losses_each_cluster_that_had_data_can_be_chosen() {
+    fn every_lost_cluster_is_offered() {
         let mut all = candidates(&[
             ("a1", "c", 1000),
             ("b2", "d", 1_000_000_100),
@@ -414,14 +419,14 @@ mod tests {
             ("d4", "c", 5),
         ]);
         (all[0].keys, all[1].keys) = (100, 110);
-        let latest = latest(&all, |one| Some(one.name[..1].into())).unwrap();
+        let latest = select_latest(&all, |one| Some(one.name[..1].into())).unwrap();
         assert_eq!(latest.best.name, "b2");
         let others: Vec<_> = latest.others.iter().map(|one| &*one.name).collect();
         assert_eq!(others, ["d4", "a1"]);
     }
 
     #[test]
-    fn what_is_not_proven_is_never_the_best() {
+    fn unverified_backup_never_wins() {
         let mut all = candidates(&[("a1", "c", 100), ("a2", "c", 200)]);
         all[1].verified = false;
         assert_eq!(best_alone(&all, |_| None).unwrap().name, "a1");

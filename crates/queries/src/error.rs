@@ -2,7 +2,7 @@
 
 use crate::line::DID_NOT_EXIST;
 use crate::query::BEFORE_DELETION;
-use history::state_view::PastError;
+use history::state_view::StateViewError;
 use jiff::Timestamp;
 use kubernetes_objects::ENCRYPTION_CONFIGURATION;
 use repository::directory::RepositoryError;
@@ -15,7 +15,7 @@ pub(crate) type Result<T, E = QueryError> = std::result::Result<T, E>;
 #[derive(Debug, thiserror::Error)]
 pub enum QueryError {
     #[error(transparent)]
-    Past(#[from] PastError),
+    Past(#[from] StateViewError),
     #[error(transparent)]
     Repository(#[from] RepositoryError),
     #[error(transparent)]

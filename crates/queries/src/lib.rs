@@ -1,7 +1,7 @@
 //! Answers queries about the past state of a cluster: `get`, `history`, `diff`, `top` and
 //! `upgrade-check`.
 //!
-//! - [`History`]: the queries. Results go to a [`Sink`], and warnings to an [`OnWarning`] callback.
+//! - [`ClusterHistory`]: the queries. Results go to a [`LineSink`], and warnings to an [`WarningHandler`] callback.
 //! - [`local`]: reads a backup directory or one snapshot.
 //! - `remote` (feature `kubernetes`): runs the same queries in the pods of backup servers.
 //! - [`mod@line`]: the results, which are also the wire format between the two.
@@ -18,6 +18,7 @@ mod warning;
 
 pub use error::QueryError;
 pub use query::{
-    BEFORE_DELETION, DiffQuery, GetQuery, History, LogQuery, ObjectSelector, PointInTime, Sink,
+    BEFORE_DELETION, ClusterHistory, DiffQuery, GetQuery, LineSink, LogQuery, ObjectSelector,
+    PointInTime,
 };
-pub use warning::{OnWarning, Warning};
+pub use warning::{QueryWarning, WarningHandler};

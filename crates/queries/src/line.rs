@@ -3,13 +3,13 @@
 
 use jiff::Timestamp;
 use kubernetes_objects::stored::UnknownField;
-use kubernetes_objects::{FieldChange, Object, kubectl_name};
-use policy::metadata::SpaceRecord;
+use kubernetes_objects::{FieldChange, ObjectIdentity, kubectl_name};
+use policy::metadata::QuotaUsage;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use text::escape::{counted, one_line};
-use upgrade_check::Answer;
+use upgrade_check::UpgradeReport;
 
 /// The prefix of progress messages, which `kubectl lifeboat` passes through.
 pub const PROGRESS_PREFIX: &str = "still ";
@@ -18,7 +18,7 @@ pub(crate) const DID_NOT_EXIST: &str = "did not exist then";
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Line {
+pub enum ResultLine {
     /// The first line: the point in time that the remaining lines describe.
     AsOf {
         revision: i64,
@@ -40,13 +40,21 @@ pub enum Line {
         unknown: Vec<UnknownField>,
     },
     /// An object whose value cannot be shown.
-    Unreadable { name: String, reason: String },
+    Unreadable {
+        name: String,
+        reason: String,
+    },
     /// Objects whose state at that time is unknown.
-    Unsure { names: Vec<String>, count: u64 },
+    Unsure {
+        names: Vec<String>,
+        count: u64,
+    },
     /// Changes under these key prefixes were not recorded around that time, so objects may be
     /// missing.
-    Incomplete { of: Vec<String> },
-    Event(Event),
+    Incomplete {
+        of: Vec<String>,
+    },
+    Event(ObjectChangeEvent),
     /// Changes between these times are missing.
     Gap {
         from: Timestamp,
@@ -55,8 +63,8 @@ pub enum Line {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         ended: Option<String>,
     },
-    Top(Top),
-    UpgradeCheck(Box<Answer>),
+    Top(TopReport),
+    UpgradeCheck(Box<UpgradeReport>),
     /// The last line: the period that the change log covers.
     Reach {
         since: Timestamp,
@@ -73,13 +81,13 @@ fn is_zero(number: &u64) -> bool {
 }
 
 /// Formats the warning for a result that is older than the requested time.
-pub fn earlier_state(why: &str) -> String {
+pub fn earlier_state_warning(why: &str) -> String {
     let why = one_line(why);
     format!("warning: {why}; showing the closest earlier state instead")
 }
 
-/// Formats an object's name for a [`Line`].
-pub(crate) fn name_of(object: &Object) -> String {
+/// Formats an object's name for a [`ResultLine`].
+pub(crate) fn wire_name(object: &ObjectIdentity) -> String {
     let namespace = object.namespace.as_ref();
     let namespace = namespace.map_or_else(String::new, |namespace| format!("{namespace}/"));
     let resource = match object.resource.as_str() {
@@ -90,7 +98,7 @@ pub(crate) fn name_of(object: &Object) -> String {
     format!("{resource} {namespace}{}", object.name)
 }
 
-/// Converts an object name from a [`Line`], such as `minions node1`, to kubectl's resource name.
+/// Converts an object name from a [`ResultLine`], such as `minions node1`, to kubectl's resource name.
 pub fn display_name(name: &str) -> String {
     match name.split_once(' ') {
         Some((resource, rest)) => format!("{} {rest}", kubectl_name(resource)),
@@ -98,8 +106,8 @@ pub fn display_name(name: &str) -> String {
     }
 }
 
-/// Formats the message for a [`Line::Unsure`].
-pub fn unknown_state(names: &[String], count: u64) -> String {
+/// Formats the message for a [`ResultLine::Unsure`].
+pub fn unknown_state_message(names: &[String], count: u64) -> String {
     let names: Vec<_> = names.iter().map(|name| display_name(name)).collect();
     format!(
         "cannot determine the state of {} ({}) at the requested time because the change log \
@@ -109,8 +117,8 @@ pub fn unknown_state(names: &[String], count: u64) -> String {
     )
 }
 
-/// Formats the message for a [`Line::Incomplete`].
-pub fn incomplete(of: &[String]) -> String {
+/// Formats the message for a [`ResultLine::Incomplete`].
+pub fn incomplete_message(of: &[String]) -> String {
     let kind = |prefix: &str| {
         let path = prefix.trim_end_matches('/');
         path.rsplit('/').next().map(kubectl_name)
@@ -130,7 +138,7 @@ pub fn incomplete(of: &[String]) -> String {
 
 /// A change to an object.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Event {
+pub struct ObjectChangeEvent {
     pub name: String,
     pub revision: i64,
     pub at: Option<Timestamp>,
@@ -147,27 +155,27 @@ pub struct Event {
     pub fields: Vec<FieldChange>,
 }
 
-impl Line {
+impl ResultLine {
     /// Scores how much data this line reports as missing. Another node may have that data.
     #[cfg(feature = "kubernetes")]
-    pub(crate) fn missing(&self) -> u64 {
+    pub(crate) fn missing_score(&self) -> u64 {
         match self {
-            Line::Unsure { count, .. } => *count,
+            ResultLine::Unsure { count, .. } => *count,
             // A gap has a known end, but a partitioned node can be hours behind.
-            Line::AsOf {
+            ResultLine::AsOf {
                 outdated: Some(_), ..
             } => 2,
-            Line::AsOf { unrecorded, .. } => unrecorded.is_some().into(),
-            Line::Gap { .. } | Line::Incomplete { .. } => 1,
+            ResultLine::AsOf { unrecorded, .. } => unrecorded.is_some().into(),
+            ResultLine::Gap { .. } | ResultLine::Incomplete { .. } => 1,
             _ => 0,
         }
     }
 
     /// Returns the line's sort key in a list of events.
-    pub(crate) fn at(&self) -> Option<(Timestamp, i64)> {
+    pub(crate) fn sort_key(&self) -> Option<(Timestamp, i64)> {
         match self {
-            Line::Event(event) => Some((event.at?, event.revision)),
-            Line::Gap { to, .. } => Some((*to, 0)),
+            ResultLine::Event(event) => Some((event.at?, event.revision)),
+            ResultLine::Gap { to, .. } => Some((*to, 0)),
             _ => None,
         }
     }
@@ -175,7 +183,7 @@ impl Line {
 
 /// The storage used by one resource type in one namespace.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub struct Used {
+pub struct ResourceUsage {
     /// The API server's etcd prefix, if it is not the default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub etcd_prefix: Option<String>,
@@ -192,32 +200,32 @@ pub struct Used {
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Top {
+pub struct TopReport {
     pub since: Timestamp,
     pub until: Timestamp,
     /// Older nodes omit this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub database: Option<Fill>,
-    pub all: Vec<Used>,
+    pub database: Option<DatabaseUsage>,
+    pub all: Vec<ResourceUsage>,
 }
 
 /// The size, quota and growth of the etcd database.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Fill {
+pub struct DatabaseUsage {
     pub bytes: u64,
     /// Omitted if etcd has no quota or the quota is unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub quota_bytes: Option<u64>,
     /// Older nodes omit this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub space: Option<SpaceRecord>,
+    pub space: Option<QuotaUsage>,
     /// Omitted if no backup is old enough to compare with.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub growth: Option<Growth>,
+    pub growth: Option<DatabaseGrowth>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Growth {
+pub struct DatabaseGrowth {
     pub since: Timestamp,
     pub bytes_per_day: u64,
     /// The number of days until the database reaches the quota.

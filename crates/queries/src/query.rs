@@ -1,35 +1,35 @@
 //! Defines the queries and the interface that answers them.
 
-use crate::line::{Line, Top};
+use crate::line::{ResultLine, TopReport};
 use jiff::Timestamp;
 use kubernetes_objects::Selector;
 use std::ops::ControlFlow;
-use upgrade_check::{Answer, Version};
+use upgrade_check::{KubernetesVersion, UpgradeReport};
 
 /// How [`PointInTime::BeforeDeletion`] is written on the command line.
 pub const BEFORE_DELETION: &str = "before-deletion";
 
 /// Receives results one at a time. `Break` asks the query to stop.
-pub type Sink<'s> = &'s mut dyn FnMut(Line) -> ControlFlow<()>;
+pub type LineSink<'s> = &'s mut dyn FnMut(ResultLine) -> ControlFlow<()>;
 
 /// A source of a cluster's history. All methods block.
-pub trait History {
+pub trait ClusterHistory {
     type Error: std::error::Error + Send + Sync + 'static;
 
-    /// Sends a [`Line::AsOf`], and then the objects at that point in time.
-    fn get(&self, query: &GetQuery, sink: Sink<'_>) -> Result<(), Self::Error>;
+    /// Sends a [`ResultLine::AsOf`], and then the objects at that point in time.
+    fn get(&self, query: &GetQuery, sink: LineSink<'_>) -> Result<(), Self::Error>;
 
-    /// Sends changes and gaps, the newest first, and then a [`Line::Reach`].
-    fn log(&self, query: &LogQuery, sink: Sink<'_>) -> Result<(), Self::Error>;
+    /// Sends changes and gaps, the newest first, and then a [`ResultLine::Reach`].
+    fn log(&self, query: &LogQuery, sink: LineSink<'_>) -> Result<(), Self::Error>;
 
-    /// Sends gaps, the net change to each object in key order, and then a [`Line::Reach`].
-    fn diff(&self, query: &DiffQuery, sink: Sink<'_>) -> Result<(), Self::Error>;
+    /// Sends gaps, the net change to each object in key order, and then a [`ResultLine::Reach`].
+    fn diff(&self, query: &DiffQuery, sink: LineSink<'_>) -> Result<(), Self::Error>;
 
     /// Returns the space usage and writes by resource and namespace, the largest first.
-    fn top(&self) -> Result<Top, Self::Error>;
+    fn top(&self) -> Result<TopReport, Self::Error>;
 
     /// Finds what would break an upgrade to `to`, or to the next minor release.
-    fn upgrade_check(&self, to: Option<Version>) -> Result<Answer, Self::Error>;
+    fn upgrade_check(&self, to: Option<KubernetesVersion>) -> Result<UpgradeReport, Self::Error>;
 }
 
 /// Selects objects as the arguments of `kubectl get` do.

@@ -2,17 +2,19 @@
 
 use crate::error::{QueryError, Result};
 use crate::local::catch_up::catch_up;
-use crate::warning::{OnWarning, Warning};
+use crate::warning::{QueryWarning, WarningHandler};
 use disk::scratch_file::ScratchDir;
-use etcd_file::sorter::{Sorted, Sorter, descending};
-use history::state_view::{About, Change, Changes, Found, Gap, Past, When};
+use etcd_file::sorter::{SortedRecords, Sorter, descending};
+use history::state_view::{
+    ChangeHistory, HistoryGap, KeyChange, KeyScope, PastKeyValue, RequestedPoint, StateView,
+};
 use jiff::Timestamp;
 use repository::directory::Repository;
-use restore::Source;
+use restore::RestoreSource;
 use std::io;
 use std::ops::ControlFlow;
 use std::path::Path;
-use text::time::local;
+use text::time::format_local;
 
 /// One key, or all keys with a prefix.
 pub struct KeyRange {
@@ -29,18 +31,18 @@ impl KeyRange {
 
 /// The cluster's keys at a point in time.
 pub struct KeyState {
-    past: Past,
+    past: StateView,
 }
 
 impl KeyState {
     /// Reads one backup or snapshot file.
-    pub fn from_snapshot(path: &Path, warn: &OnWarning) -> Result<Self> {
-        let record = Source::open(path).ok().and_then(|one| one.record);
+    pub fn from_snapshot(path: &Path, warn: &WarningHandler) -> Result<Self> {
+        let record = RestoreSource::open(path).ok().and_then(|one| one.record);
         if let Some(reason) = record.and_then(|record| record.not_restorable) {
-            warn(Warning::NotRestorable(reason));
+            warn(QueryWarning::NotRestorable(reason));
         }
         Ok(KeyState {
-            past: Past::of_snapshot(path)?,
+            past: StateView::from_snapshot(path)?,
         })
     }
 
@@ -48,29 +50,29 @@ impl KeyState {
     pub fn from_directory(
         root: &Path,
         keys: &KeyRange,
-        when: When,
-        warn: &OnWarning,
+        when: RequestedPoint,
+        warn: &WarningHandler,
     ) -> Result<Self> {
-        let repository = Repository::open_own(root)?;
+        let repository = Repository::open_as_owner(root)?;
         let until = match when {
-            When::Time(time) => Some(time),
+            RequestedPoint::Time(time) => Some(time),
             _ => None,
         };
         catch_up(&repository, until, warn);
         let prefixes = std::slice::from_ref(&keys.start);
-        let past = Past::open(&repository, when, About::Prefixes(prefixes))?;
+        let past = StateView::open(&repository, when, KeyScope::Prefixes(prefixes))?;
         if let Some(why) = past.unrecorded {
-            warn(Warning::EarlierState(why.to_string()));
+            warn(QueryWarning::EarlierState(why.to_string()));
         }
         if let Some(life) = &past.life {
-            warn(Warning::EarlierIncarnation(life.to_string()));
+            warn(QueryWarning::EarlierIncarnation(life.to_string()));
         }
         Ok(KeyState { past })
     }
 
-    pub fn described(&self) -> String {
+    pub fn describe(&self) -> String {
         match self.past.at {
-            Some(at) => format!("revision {} ({})", self.past.revision, local(at)),
+            Some(at) => format!("revision {} ({})", self.past.revision, format_local(at)),
             None => "the snapshot".into(),
         }
     }
@@ -79,13 +81,13 @@ impl KeyState {
     pub fn each<E: From<QueryError>>(
         &self,
         keys: &KeyRange,
-        each: &mut dyn FnMut(Found<'_>) -> Result<(), E>,
-    ) -> Result<Option<Warning>, E> {
+        each: &mut dyn FnMut(PastKeyValue<'_>) -> Result<(), E>,
+    ) -> Result<Option<QueryWarning>, E> {
         let mut result = Ok(());
         let prefixes = std::slice::from_ref(&keys.start);
         let unsure = self
             .past
-            .each(prefixes, &|key| keys.contains(key), &mut |one| {
+            .for_each_key(prefixes, &|key| keys.contains(key), &mut |one| {
                 result = each(one);
                 match result {
                     Ok(()) => ControlFlow::Continue(()),
@@ -95,8 +97,8 @@ impl KeyState {
             .map_err(QueryError::from)?;
         result?;
         let is_certain = unsure.unknown_count == 0 && unsure.missing.is_empty();
-        Ok((!is_certain).then(|| Warning::UncertainKeys {
-            state: self.described(),
+        Ok((!is_certain).then(|| QueryWarning::UncertainKeys {
+            state: self.describe(),
         }))
     }
 }
@@ -109,14 +111,14 @@ pub type KeyDifference = (Vec<u8>, [Option<Vec<u8>>; 2]);
 pub fn diff(
     root: &Path,
     keys: &KeyRange,
-    between: [When; 2],
-    warn: &OnWarning,
+    between: [RequestedPoint; 2],
+    warn: &WarningHandler,
     each: &mut dyn FnMut(KeyDifference),
-) -> Result<(Vec<String>, Vec<Warning>)> {
+) -> Result<(Vec<String>, Vec<QueryWarning>)> {
     const OLD: u8 = 0;
     const NEW: u8 = 1;
     let scratch = ScratchDir::new(root);
-    let mut sorter = Sorter::of_all(&scratch);
+    let mut sorter = Sorter::keep_all(&scratch);
     let (mut described, mut warnings) = (Vec::new(), Vec::new());
     for (side, when) in [OLD, NEW].into_iter().zip(between) {
         let state = KeyState::from_directory(root, keys, when, warn)?;
@@ -124,7 +126,7 @@ pub fn diff(
             let value = [&[side], one.value].concat();
             sorter.push(one.key, &value).map_err(QueryError::Scratch)
         })?);
-        described.push(state.described());
+        described.push(state.describe());
     }
     let mut compare = |(key, [old, new]): KeyDifference| {
         if old != new {
@@ -160,9 +162,9 @@ pub struct KeyChange<'c> {
 
 impl<'c> KeyChange<'c> {
     /// Encodes a change for the sorter: a line of JSON, the key and the value.
-    fn encode(change: &Change<'_>, with_value: bool) -> io::Result<Vec<u8>> {
+    fn encode(change: &KeyChange<'_>, with_value: bool) -> io::Result<Vec<u8>> {
         let value = change.value.filter(|_| with_value && !change.is_deletion);
-        let Change {
+        let KeyChange {
             key,
             revision,
             version,
@@ -211,10 +213,10 @@ impl<'c> KeyChange<'c> {
 
 /// The changes to a range of keys, the newest first.
 pub struct KeyLog {
-    sorted: Sorted,
+    sorted: SortedRecords,
     /// The period that the changes cover.
     pub period: (Timestamp, Timestamp),
-    pub gaps: Vec<Gap>,
+    pub gaps: Vec<HistoryGap>,
 }
 
 impl KeyLog {
@@ -224,16 +226,16 @@ impl KeyLog {
         keys: &KeyRange,
         since: Timestamp,
         with_values: bool,
-        warn: &OnWarning,
+        warn: &WarningHandler,
     ) -> Result<Self> {
-        let repository = Repository::open_own(root)?;
+        let repository = Repository::open_as_owner(root)?;
         catch_up(&repository, None, warn);
-        let changes = Changes::of(&repository)?;
+        let changes = ChangeHistory::open(&repository)?;
         let (first, last) = changes
-            .reach()
+            .time_range()
             .ok_or_else(|| QueryError::NoChangeLog(root.into()))?;
-        let (mut sorter, mut failure) = (Sorter::of_all(changes.scratch()), Ok(()));
-        changes.each(&keys.start, (since, Timestamp::MAX), &mut |change| {
+        let (mut sorter, mut failure) = (Sorter::keep_all(changes.scratch()), Ok(()));
+        changes.for_each_change(&keys.start, (since, Timestamp::MAX), &mut |change| {
             if !change.is_before && keys.contains(change.key) {
                 let order = [change.life as i64, change.revision].map(descending);
                 let encoded = KeyChange::encode(&change, with_values);

@@ -1,6 +1,6 @@
 //! Defines the warnings and progress messages that queries report while they run.
 
-use crate::line::earlier_state;
+use crate::line::earlier_state_warning;
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -8,11 +8,11 @@ use text::escape::one_line;
 use text::shell::ShellCommand;
 
 /// Receives each warning as it occurs.
-pub type OnWarning = Arc<dyn Fn(Warning) + Send + Sync>;
+pub type WarningHandler = Arc<dyn Fn(QueryWarning) + Send + Sync>;
 
 /// A message for the user that is not part of the result.
 #[derive(Debug)]
-pub enum Warning {
+pub enum QueryWarning {
     /// The API server uses an unusual key prefix.
     DetectedPrefix(String),
     /// The change log lacks the newest changes. The text is that of `outdated` in `Line::AsOf`.
@@ -35,37 +35,37 @@ pub enum Warning {
     NodeSkipped { node: String, reason: String },
 }
 
-impl fmt::Display for Warning {
+impl fmt::Display for QueryWarning {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Warning::DetectedPrefix(prefix) => {
+            QueryWarning::DetectedPrefix(prefix) => {
                 let flag = ShellCommand::fragment().option("--etcd-prefix", prefix);
                 write!(f, "auto-detected {flag}")
             }
-            Warning::Outdated(text) => f.write_str(text),
-            Warning::UnreadableArchive { backup, error } => write!(
+            QueryWarning::Outdated(text) => f.write_str(text),
+            QueryWarning::UnreadableArchive { backup, error } => write!(
                 f,
                 "cannot read the encryption keys from the control-plane archive of {}: {error}",
                 backup.display()
             ),
-            Warning::NotRestorable(reason) => write!(
+            QueryWarning::NotRestorable(reason) => write!(
                 f,
                 "warning: this backup is not suitable for a full restore, and the keys read \
                  from it may be incorrect: {}",
                 one_line(reason)
             ),
-            Warning::EarlierState(why) => f.write_str(&earlier_state(why)),
-            Warning::EarlierIncarnation(incarnation) => write!(
+            QueryWarning::EarlierState(why) => f.write_str(&earlier_state_warning(why)),
+            QueryWarning::EarlierIncarnation(incarnation) => write!(
                 f,
                 "warning: this data is from before etcd was reset or restored ({incarnation})"
             ),
-            Warning::UncertainKeys { state } => write!(
+            QueryWarning::UncertainKeys { state } => write!(
                 f,
                 "keys may be missing or outdated because the change log has a gap near {state}; \
                  use --from to read from a complete backup instead"
             ),
-            Warning::Progress { node, message } => write!(f, "{node}: {message}"),
-            Warning::NodeSkipped { node, reason } => write!(
+            QueryWarning::Progress { node, message } => write!(f, "{node}: {message}"),
+            QueryWarning::NodeSkipped { node, reason } => write!(
                 f,
                 "{node}: {reason}. Changes recorded only on that node are not shown"
             ),

@@ -8,7 +8,7 @@ const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
 
 /// A certificate or key file that identifies a cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub enum Sign {
+pub enum IdentityFile {
     /// The cluster has no such file.
     #[default]
     NotUsed,
@@ -20,13 +20,13 @@ pub enum Sign {
 
 /// The properties of a node or backup that identify its cluster and software versions.
 #[derive(Debug, Clone, Default)]
-pub struct ClusterSigns {
+pub struct ClusterFingerprint {
     /// The cluster's CA certificate, as PEM.
-    pub ca: Sign,
+    pub ca: IdentityFile,
     /// etcd's CA certificate, as PEM.
-    pub etcd_ca: Sign,
+    pub etcd_ca: IdentityFile,
     /// The public key for service account tokens, as PEM.
-    pub service_account_key: Sign,
+    pub service_account_key: IdentityFile,
     pub has_api_server: bool,
     /// The tag of the API server's image, such as `v1.37.2`.
     pub api_server_tag: Option<String>,
@@ -42,21 +42,26 @@ pub struct ClusterSigns {
 
 /// The incompatibilities between a backup and a node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Misfits {
+pub struct CompatibilityIssues {
     /// Problems that prevent the restore.
     pub refusals: Vec<String>,
     pub warnings: Vec<String>,
 }
 
 #[must_use]
-pub fn compare(node: &ClusterSigns, backup: &ClusterSigns) -> Misfits {
-    let mut misfits = Misfits::default();
+pub fn check_compatibility(
+    node: &ClusterFingerprint,
+    backup: &ClusterFingerprint,
+) -> CompatibilityIssues {
+    let mut misfits = CompatibilityIssues::default();
     for (what, of_node, of_backup) in [
         ("cluster", &node.ca, &backup.ca),
         ("etcd", &node.etcd_ca, &backup.etcd_ca),
     ] {
         match (of_node, of_backup) {
-            (Sign::Is(one), Sign::Is(other)) if one.trim_ascii() != other.trim_ascii() => {
+            (IdentityFile::Is(one), IdentityFile::Is(other))
+                if one.trim_ascii() != other.trim_ascii() =>
+            {
                 misfits.refusals.push(format!(
                     "this node's {what} CA certificate differs from the one in the backup. \
                      Either the backup is from a different cluster, or this node's \
@@ -64,18 +69,18 @@ pub fn compare(node: &ClusterSigns, backup: &ClusterSigns) -> Misfits {
                      original certificates from the backup first"
                 ));
             }
-            (Sign::Is(_), Sign::Is(_)) | (Sign::NotUsed, _) => {}
-            (Sign::Missing(path), _) => misfits.refusals.push(format!(
+            (IdentityFile::Is(_), IdentityFile::Is(_)) | (IdentityFile::NotUsed, _) => {}
+            (IdentityFile::Missing(path), _) => misfits.refusals.push(format!(
                 "the {what} CA certificate {path} is missing or unreadable on this node; \
                  extract the backup's control-plane archive first"
             )),
-            (Sign::Is(_), _) => misfits.warnings.push(format!(
+            (IdentityFile::Is(_), _) => misfits.warnings.push(format!(
                 "cannot verify that the backup belongs to this cluster: the backup does not \
                  include the {what} CA certificate"
             )),
         }
     }
-    if let (Sign::Is(one), Sign::Is(other)) =
+    if let (IdentityFile::Is(one), IdentityFile::Is(other)) =
         (&node.service_account_key, &backup.service_account_key)
         && one.trim_ascii() != other.trim_ascii()
     {
@@ -86,7 +91,10 @@ pub fn compare(node: &ClusterSigns, backup: &ClusterSigns) -> Misfits {
                 .into(),
         );
     }
-    match (minor(node), minor(backup)) {
+    match (
+        kubernetes_minor_version(node),
+        kubernetes_minor_version(backup),
+    ) {
         (Some(one), Some(other)) if one != other => {
             misfits.refusals.push(match node.version_file {
                 Some(file) => format!(
@@ -115,7 +123,11 @@ pub fn compare(node: &ClusterSigns, backup: &ClusterSigns) -> Misfits {
 }
 
 /// Compares the cluster UIDs, because several clusters can share the same CAs.
-fn compare_uid(node: &ClusterSigns, backup: &ClusterSigns, misfits: &mut Misfits) {
+fn compare_uid(
+    node: &ClusterFingerprint,
+    backup: &ClusterFingerprint,
+    misfits: &mut CompatibilityIssues,
+) {
     let (Some(one), Some(other)) = (&node.cluster_uid, &backup.cluster_uid) else {
         return;
     };
@@ -142,7 +154,7 @@ fn compare_uid(node: &ClusterSigns, backup: &ClusterSigns, misfits: &mut Misfits
 
 /// The result of comparing a database size with etcd's quota.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Quota {
+pub enum QuotaFit {
     Fits,
     /// Little space would remain. Holds a warning.
     NearlyFull(String),
@@ -162,31 +174,31 @@ fn quota_bytes(flag: Option<&str>) -> Option<u64> {
 
 /// Compares a database size with the value of `--quota-backend-bytes`.
 #[must_use]
-pub fn above_quota(db_bytes: u64, flag: Option<&str>) -> Quota {
+pub fn check_quota_fit(db_bytes: u64, flag: Option<&str>) -> QuotaFit {
     let Some(quota) = quota_bytes(flag) else {
-        return Quota::Fits;
+        return QuotaFit::Fits;
     };
     let sizes = format!("the database is {db_bytes} bytes and this node's quota is {quota} bytes");
     if db_bytes >= quota {
-        return Quota::Above(format!(
+        return QuotaFit::Above(format!(
             "etcd would reject all writes after the restore: {sizes}. Increase etcd's \
              --quota-backend-bytes first"
         ));
     }
     if policy::quota::thresholds::is_nearly_full(db_bytes, quota) {
-        Quota::NearlyFull(format!(
+        QuotaFit::NearlyFull(format!(
             "etcd will be close to its quota and may soon reject writes: {sizes}. Increase \
              etcd's --quota-backend-bytes, or defragment etcd soon after the restore"
         ))
     } else {
-        Quota::Fits
+        QuotaFit::Fits
     }
 }
 
 /// Returns a warning if the default quota may be too small, for use when the actual quota is
 /// unknown. `had_no_space` tells whether the source cluster had a NOSPACE alarm.
 #[must_use]
-pub fn quota_to_set(db_bytes: u64, had_no_space: bool) -> Option<String> {
+pub fn default_quota_warning(db_bytes: u64, had_no_space: bool) -> Option<String> {
     let reason = if db_bytes >= DEFAULT_QUOTA_BYTES / 10 * 9 {
         "the default quota is 2 GiB".to_string()
     } else if had_no_space {
@@ -206,7 +218,7 @@ pub fn quota_to_set(db_bytes: u64, had_no_space: bool) -> Option<String> {
 }
 
 /// Returns `1.37` for the tag `v1.37.2`.
-fn minor(signs: &ClusterSigns) -> Option<String> {
+fn kubernetes_minor_version(signs: &ClusterFingerprint) -> Option<String> {
     let tag = signs.api_server_tag.as_deref()?.strip_prefix('v')?;
     let mut parts = tag.split('.').map(str::parse::<u32>);
     match (parts.next()?, parts.next()?) {
@@ -215,7 +227,11 @@ fn minor(signs: &ClusterSigns) -> Option<String> {
     }
 }
 
-fn compare_encryption(node: &ClusterSigns, backup: &ClusterSigns, misfits: &mut Misfits) {
+fn compare_encryption(
+    node: &ClusterFingerprint,
+    backup: &ClusterFingerprint,
+    misfits: &mut CompatibilityIssues,
+) {
     let mut own = Vec::new();
     for provider in node.encryption.iter().flat_map(|all| &all.providers) {
         let names = provider.keys.iter().chain(&provider.plugin);
@@ -256,19 +272,19 @@ mod tests {
     use kubernetes_objects::encryption::EncryptionProvider;
 
     #[test]
-    fn a_backup_of_another_cluster_with_the_same_authorities_is_refused() {
-        let with_uid = |uid: &str, revision| ClusterSigns {
+    fn refuses_other_cluster_with_same_cas() {
+        let with_uid = |uid: &str, revision| ClusterFingerprint {
             version_file: None,
             cluster_uid: Some(uid.into()),
             revision: Some(revision),
-            ..signs()
+            ..sample_fingerprint()
         };
-        let found = compare(&with_uid("a", 100), &with_uid("b", 90));
+        let found = check_compatibility(&with_uid("a", 100), &with_uid("b", 90));
         assert!(
             found.refusals.concat().contains("UID b in the backup"),
             "{found:?}"
         );
-        let began_again = compare(&with_uid("a", 10), &with_uid("b", 90));
+        let began_again = check_compatibility(&with_uid("a", 10), &with_uid("b", 90));
         assert!(began_again.refusals.is_empty(), "{began_again:?}");
         assert!(
             began_again
@@ -277,36 +293,39 @@ mod tests {
                 .contains("this node's etcd was wiped")
         );
         assert_eq!(
-            compare(&with_uid("a", 100), &with_uid("a", 90)),
-            Misfits::default()
+            check_compatibility(&with_uid("a", 100), &with_uid("a", 90)),
+            CompatibilityIssues::default()
         );
     }
 
     #[test]
-    fn a_database_above_the_quota_of_etcd_is_refused() {
+    fn refuses_database_above_quota() {
         let gib = 1 << 30;
-        assert_eq!(above_quota(gib, None), Quota::Fits);
-        assert!(matches!(above_quota(2 * gib, None), Quota::Above(_)));
-        assert!(matches!(above_quota(2 * gib, Some("0")), Quota::Above(_)));
-        assert_eq!(above_quota(2 * gib, Some("8589934592")), Quota::Fits);
-        assert_eq!(above_quota(20 * gib, Some("-1")), Quota::Fits);
-        assert_eq!(quota_to_set(gib, false), None);
-        let warning = quota_to_set(3 * gib, false).unwrap();
+        assert_eq!(check_quota_fit(gib, None), QuotaFit::Fits);
+        assert!(matches!(check_quota_fit(2 * gib, None), QuotaFit::Above(_)));
+        assert!(matches!(
+            check_quota_fit(2 * gib, Some("0")),
+            QuotaFit::Above(_)
+        ));
+        assert_eq!(check_quota_fit(2 * gib, Some("8589934592")), QuotaFit::Fits);
+        assert_eq!(check_quota_fit(20 * gib, Some("-1")), QuotaFit::Fits);
+        assert_eq!(default_quota_warning(gib, false), None);
+        let warning = default_quota_warning(3 * gib, false).unwrap();
         assert!(
             warning.contains("--quota-backend-bytes=8589934592"),
             "{warning}"
         );
-        let warning = quota_to_set(8 << 20, true).unwrap();
+        let warning = default_quota_warning(8 << 20, true).unwrap();
         assert!(warning.contains("NOSPACE alarm"), "{warning}");
-        let full = above_quota(95 << 20, Some("104857600"));
-        assert!(matches!(full, Quota::NearlyFull(_)), "{full:?}");
+        let full = check_quota_fit(95 << 20, Some("104857600"));
+        assert!(matches!(full, QuotaFit::NearlyFull(_)), "{full:?}");
     }
 
-    fn signs() -> ClusterSigns {
-        ClusterSigns {
-            ca: Sign::Is(b"ca\n".to_vec()),
-            etcd_ca: Sign::Is(b"etcd ca".to_vec()),
-            service_account_key: Sign::Is(b"key".to_vec()),
+    fn sample_fingerprint() -> ClusterFingerprint {
+        ClusterFingerprint {
+            ca: IdentityFile::Is(b"ca\n".to_vec()),
+            etcd_ca: IdentityFile::Is(b"etcd ca".to_vec()),
+            service_account_key: IdentityFile::Is(b"key".to_vec()),
             has_api_server: true,
             version_file: None,
             cluster_uid: Some("1-2".into()),
@@ -328,24 +347,27 @@ mod tests {
     }
 
     #[test]
-    fn only_a_backup_of_this_cluster_and_version_with_known_keys_fits() {
-        let node = signs();
-        let mut same = signs();
-        same.ca = Sign::Is(b"ca".to_vec());
+    fn requires_same_cluster_version_and_keys() {
+        let node = sample_fingerprint();
+        let mut same = sample_fingerprint();
+        same.ca = IdentityFile::Is(b"ca".to_vec());
         same.api_server_tag = Some("v1.37.0".into());
-        assert_eq!(compare(&node, &same), Misfits::default());
-        let refused = |change: &dyn Fn(&mut ClusterSigns), text: &str| {
-            let mut backup = signs();
+        assert_eq!(
+            check_compatibility(&node, &same),
+            CompatibilityIssues::default()
+        );
+        let refused = |change: &dyn Fn(&mut ClusterFingerprint), text: &str| {
+            let mut backup = sample_fingerprint();
             change(&mut backup);
-            let found = compare(&node, &backup);
+            let found = check_compatibility(&node, &backup);
             assert!(found.refusals.concat().contains(text), "{text}: {found:?}");
         };
         refused(
-            &|backup| backup.ca = Sign::Is(b"other".to_vec()),
+            &|backup| backup.ca = IdentityFile::Is(b"other".to_vec()),
             "cluster CA certificate differs",
         );
         refused(
-            &|backup| backup.etcd_ca = Sign::Is(b"other".to_vec()),
+            &|backup| backup.etcd_ca = IdentityFile::Is(b"other".to_vec()),
             "a different cluster",
         );
         refused(
@@ -356,18 +378,18 @@ mod tests {
             &|backup| backup.encryption = encrypted(&["new"]),
             "aescbc encryption key \"new\" for secrets",
         );
-        let node = ClusterSigns {
+        let node = ClusterFingerprint {
             encryption: encrypted(&["new"]),
-            ..signs()
+            ..sample_fingerprint()
         };
-        let backup = ClusterSigns {
+        let backup = ClusterFingerprint {
             encryption: encrypted(&["new", "old"]),
-            service_account_key: Sign::Is(b"other".to_vec()),
+            service_account_key: IdentityFile::Is(b"other".to_vec()),
             api_server_tag: Some("latest".into()),
-            ca: Sign::Missing("/ca.crt".into()),
-            ..signs()
+            ca: IdentityFile::Missing("/ca.crt".into()),
+            ..sample_fingerprint()
         };
-        let found = compare(&node, &backup);
+        let found = check_compatibility(&node, &backup);
         assert!(found.refusals.is_empty(), "{found:?}");
         for text in [
             "\"old\"",
@@ -377,14 +399,17 @@ mod tests {
         ] {
             assert!(found.warnings.concat().contains(text), "{text}: {found:?}");
         }
-        let new_machine = ClusterSigns {
-            ca: Sign::Missing("/ca.crt".into()),
-            etcd_ca: Sign::Missing("/ca.crt".into()),
-            ..ClusterSigns::default()
+        let new_machine = ClusterFingerprint {
+            ca: IdentityFile::Missing("/ca.crt".into()),
+            etcd_ca: IdentityFile::Missing("/ca.crt".into()),
+            ..ClusterFingerprint::default()
         };
-        let found = compare(&new_machine, &signs());
+        let found = check_compatibility(&new_machine, &sample_fingerprint());
         assert_eq!(found.refusals.len(), 2, "{found:?}");
-        let without_tls = compare(&ClusterSigns::default(), &ClusterSigns::default());
-        assert_eq!(without_tls, Misfits::default());
+        let without_tls = check_compatibility(
+            &ClusterFingerprint::default(),
+            &ClusterFingerprint::default(),
+        );
+        assert_eq!(without_tls, CompatibilityIssues::default());
     }
 }

@@ -1,12 +1,12 @@
 //! Defines how a recovery shows output and asks the user for decisions.
 
 use crate::error::NotConfirmed;
-use disk::progress::Monitor;
-use kubernetes_objects::{Concern, VolumeAttachment};
+use disk::progress::ProgressMonitor;
+use kubernetes_objects::{ReviewConcern, VolumeAttachment};
 use restore::options::ranking::RecoveryOption;
 
 #[derive(Debug, Clone, Copy)]
-pub enum Shown<'s> {
+pub enum ConsoleMessage<'s> {
     /// A one-line progress message.
     Step(&'s str),
     /// An explanation of an automatic choice.
@@ -18,14 +18,14 @@ pub enum Shown<'s> {
     /// The node's recovery options.
     Options(&'s [RecoveryOption]),
     /// Objects to review before the controllers resume.
-    Concerns(&'s [Concern]),
+    Concerns(&'s [ReviewConcern]),
     /// Volumes that the cluster believes to be attached to lost nodes.
     Attachments(&'s [VolumeAttachment]),
 }
 
 /// The user interface of a recovery, implemented by the terminal and by tests.
 pub trait Console {
-    fn show(&self, what: Shown<'_>);
+    fn show(&self, what: ConsoleMessage<'_>);
 
     /// Asks the user to confirm `what` with the name of this node's member, which guards against
     /// acting on the wrong node. On error, the caller must not change anything.
@@ -39,15 +39,15 @@ pub trait Console {
     ) -> Result<&'o str, NotConfirmed>;
 
     /// Returns a monitor that displays the progress of a long operation.
-    fn progress(&self) -> Box<dyn Monitor + Send + Sync>;
+    fn progress(&self) -> Box<dyn ProgressMonitor + Send + Sync>;
 }
 
 impl dyn Console + '_ {
     pub fn report(&self, text: &str) {
-        self.show(Shown::Step(text));
+        self.show(ConsoleMessage::Step(text));
     }
 
     pub fn print(&self, text: &str) {
-        self.show(Shown::Result(text));
+        self.show(ConsoleMessage::Result(text));
     }
 }

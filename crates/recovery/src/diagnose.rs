@@ -1,16 +1,16 @@
 //! Collects the facts on which the advice for a node is based.
 
 use super::console::Console;
-use super::node::Node;
+use super::node::LocalNode;
 use crate::diagnosis::{CorruptAlarm, MemberState, NodeFacts, needs_options};
 use crate::inspect::survey::{name_or_id, survey};
 use crate::inspect::{component_logs, recovery_options};
 use crate::preflight::checks::{check_disk, without_reassurance};
 use etcd_client::{AlarmKind, MemberClient, MemberError};
-use restore::options::ranking::best;
+use restore::options::ranking::best_recovery_option;
 
 /// Inspects the node. Changes nothing apart from temporary files, which are removed afterward.
-pub async fn diagnose(node: &Node, console: &dyn Console) -> NodeFacts {
+pub async fn diagnose(node: &LocalNode, console: &dyn Console) -> NodeFacts {
     let mut facts = survey(node).await.facts;
     let has_quorum = matches!(facts.member, MemberState::Quorum { .. });
     if has_quorum {
@@ -20,16 +20,19 @@ pub async fn diagnose(node: &Node, console: &dyn Console) -> NodeFacts {
         }
     }
     if matches!(facts.member, MemberState::Silent { .. }) {
-        facts.etcd_error = node.etcd().ok().and_then(component_logs::failure_of);
+        facts.etcd_error = node
+            .etcd_component()
+            .ok()
+            .and_then(component_logs::last_fatal_error);
     }
     if needs_options(&facts) {
         let latest = facts.backup.as_ref().map(|backup| backup.name.as_str());
-        let member = (!has_quorum).then(|| node.old_data());
-        let accepted = recovery_options::accepted(node, None);
+        let member = (!has_quorum).then(|| node.old_data_dirs());
+        let accepted = recovery_options::source_check_options(node, None);
         facts.options = recovery_options::find(node, latest, member, accepted, console).all;
     }
     // A lack of space or quota can be fixed, so it is no reason to propose older data.
-    let own = best(&facts.options).filter(|best| best.source.backup().is_none());
+    let own = best_recovery_option(&facts.options).filter(|best| best.source.backup().is_none());
     if let Some(Err(obstacle)) = own.map(|own| check_disk(node, own)) {
         console.report(&format!(
             "warning: --newest will fail until this is resolved: {}",
@@ -39,8 +42,8 @@ pub async fn diagnose(node: &Node, console: &dyn Console) -> NodeFacts {
     facts
 }
 
-async fn corrupt_alarms(node: &Node) -> Result<Vec<CorruptAlarm>, MemberError> {
-    let own = MemberClient::connect(&node.own_member()).await?;
+async fn corrupt_alarms(node: &LocalNode) -> Result<Vec<CorruptAlarm>, MemberError> {
+    let own = MemberClient::connect(&node.local_connection()).await?;
     let (alarms, members) = (own.alarms().await?, own.members().await?);
     let is_only_member = members.iter().filter(|member| !member.learner).count() == 1;
     let corrupt = alarms.iter().filter(|one| one.kind == AlarmKind::Corrupt);

@@ -1,19 +1,19 @@
 //! Defines the errors of restoring, fencing and rejoining a node.
 
 use crate::control_plane::NodeError;
-use disk::DiskHangs;
-use disk::regular_file::OpenError;
+use disk::DiskHangError;
+use disk::regular_file::FileOpenError;
 use etcd_client::MemberError;
 use platform::PlatformError;
 use repository::directory::RepositoryError;
-use restore::new_cluster::initial_cluster::ClusterProblem;
-use restore::new_cluster::token::NotARestoreId;
-use restore::{ChoiceError, RestoreError, WriteError};
+use restore::new_cluster::initial_cluster::InitialClusterError;
+use restore::new_cluster::token::InvalidRestoreId;
+use restore::{DiffWriteError, RestoreError, SelectSnapshotError};
 use std::io;
 
 /// Indicates that the platform has its own tools for restoring etcd.
 #[derive(Debug)]
-pub struct HasOwnTools {
+pub struct PlatformManagedRestore {
     /// Instructions for using those tools on this node.
     pub text: String,
     /// Whether this node's etcd has quorum, so that no action is needed.
@@ -29,7 +29,7 @@ pub struct NotConfirmed(pub String);
 #[non_exhaustive]
 pub enum RecoveryError {
     #[error("{}", .0.text)]
-    HasOwnTools(HasOwnTools),
+    HasOwnTools(PlatformManagedRestore),
     #[error("{0}")]
     InTheWay(String),
     #[error("{what}: {source}")]
@@ -46,21 +46,21 @@ pub enum RecoveryError {
     #[error(transparent)]
     Restore(#[from] RestoreError),
     #[error(transparent)]
-    Choice(#[from] ChoiceError),
+    Choice(#[from] SelectSnapshotError),
     #[error(transparent)]
     Platform(#[from] PlatformError),
     #[error(transparent)]
-    Changes(#[from] WriteError),
+    Changes(#[from] DiffWriteError),
     #[error(transparent)]
-    Cluster(#[from] ClusterProblem),
+    Cluster(#[from] InitialClusterError),
     #[error(transparent)]
-    RestoreId(#[from] NotARestoreId),
+    RestoreId(#[from] InvalidRestoreId),
     #[error(transparent)]
     Repository(#[from] RepositoryError),
     #[error(transparent)]
-    Open(#[from] OpenError),
+    Open(#[from] FileOpenError),
     #[error(transparent)]
-    Disk(#[from] DiskHangs),
+    Disk(#[from] DiskHangError),
     #[error(transparent)]
     Io(#[from] io::Error),
 }
@@ -84,7 +84,9 @@ macro_rules! bail {
 pub(crate) use {bail, problem};
 
 /// Returns a `map_err` function that prefixes the error with `what`.
-pub fn failed<E: Into<RecoveryError>>(what: impl Into<String>) -> impl FnOnce(E) -> RecoveryError {
+pub fn error_context<E: Into<RecoveryError>>(
+    what: impl Into<String>,
+) -> impl FnOnce(E) -> RecoveryError {
     let what = what.into();
     |error| RecoveryError::Failed {
         what,

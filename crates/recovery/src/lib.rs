@@ -28,13 +28,13 @@ mod preflight;
 #[cfg(feature = "kubernetes")]
 pub mod runbook;
 
-pub use console::{Console, Shown};
+pub use console::{Console, ConsoleMessage};
 pub use control_plane::{JournalFile, NodeError};
 pub use diagnose::diagnose;
-pub use error::{HasOwnTools, NotConfirmed, RecoveryError, failed};
+pub use error::{NotConfirmed, PlatformManagedRestore, RecoveryError, error_context};
 pub use inspect::survey::peers_with_quorum;
-pub use node::Node;
-pub use operations::fence::stand_down;
-pub use operations::restore::{RestoreFrom, RestoreOptions, restore};
-pub use operations::resume::{go_on, join, resume};
-pub use operations::rollback::{go_back, roll_back};
+pub use node::LocalNode;
+pub use operations::fence::fence_node;
+pub use operations::restore::{ClusterRestoreOptions, RestoreFrom, restore};
+pub use operations::resume::{continue_operation, join, resume};
+pub use operations::rollback::{force_roll_back, roll_back};

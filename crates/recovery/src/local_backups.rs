@@ -1,8 +1,8 @@
 //! Finds the backups that are stored on this node.
 
 use policy::metadata::ClusterMember;
-use repository::directory::{Entry, Repository};
-use restore::latest;
+use repository::directory::{Repository, RepositoryEntry};
+use restore::find_latest_backup;
 use std::path::Path;
 
 /// Returns the verified backup with the most recent data of this node's cluster. `cluster_uid`
@@ -11,8 +11,8 @@ pub(super) fn best_backup(
     backup_path: &Path,
     is_of_cluster: impl Fn(&Path) -> bool,
     cluster_uid: impl Fn(&Path) -> Option<String>,
-) -> Option<Entry> {
-    let latest = latest(backup_path, is_of_cluster, cluster_uid);
+) -> Option<RepositoryEntry> {
+    let latest = find_latest_backup(backup_path, is_of_cluster, cluster_uid);
     latest.ok().flatten().map(|latest| latest.entry)
 }
 
@@ -22,7 +22,7 @@ pub(super) fn recorded_member(backup_path: &Path) -> Option<ClusterMember> {
     let entries = entries.ok()?;
     let records = entries
         .iter()
-        .filter_map(|entry| Some((entry.record()?, entry)));
+        .filter_map(|entry| Some((entry.metadata()?, entry)));
     // Use an imported backup only if this node has taken none, as on a new machine.
     let (newest, _) = records
         .max_by_key(|(record, entry)| (!entry.is_secondary, record.sequence, &entry.name))?;

@@ -6,15 +6,15 @@ use crate::error::Result;
 use crate::instructions::cluster_restore;
 use crate::instructions::kubeadm;
 use crate::local_backups::best_backup;
-use platform::control_plane::MANIFESTS;
-use restore::{Source, choose, cluster_uid};
+use platform::control_plane::MANIFESTS_DIR;
+use restore::{RestoreSource, cluster_uid, resolve_snapshot};
 use std::path::Path;
 use text::escape::one_line;
-use text::instruction::numbered;
+use text::instruction::format_numbered;
 use text::shell::ShellCommand;
 
 /// The usual install locations of kubeadm.
-const KUBEADM: [&str; 3] = [
+const KUBEADM_PATHS: [&str; 3] = [
     "/usr/bin/kubeadm",
     "/usr/local/bin/kubeadm",
     "/opt/bin/kubeadm",
@@ -22,7 +22,7 @@ const KUBEADM: [&str; 3] = [
 
 pub(super) fn instructions(backups: &Path, wanted: Option<&str>) -> Result<Vec<String>> {
     let mut lines = Vec::new();
-    if KUBEADM.iter().any(|path| Path::new(path).exists()) {
+    if KUBEADM_PATHS.iter().any(|path| Path::new(path).exists()) {
         let own = rustix::system::uname();
         let own = one_line(&own.nodename().to_string_lossy().to_lowercase());
         lines.push(
@@ -30,9 +30,12 @@ pub(super) fn instructions(backups: &Path, wanted: Option<&str>) -> Result<Vec<S
              healthy, join it to the cluster:"
                 .into(),
         );
-        lines.extend(numbered(&kubeadm::replace(&own, "HEALTHY-NODE")));
+        lines.extend(format_numbered(&kubeadm::replace_node(
+            &own,
+            "HEALTHY-NODE",
+        )));
     }
-    lines.extend(lost_files(backups, wanted)?);
+    lines.extend(extraction_instructions(backups, wanted)?);
     Ok(lines)
 }
 
@@ -41,15 +44,15 @@ pub(super) fn instructions(backups: &Path, wanted: Option<&str>) -> Result<Vec<S
 /// Manifests are extracted to the directory for stopped pods, because the kubelet would otherwise
 /// start an empty etcd. Journals are skipped: a backup taken during a paused restore has a stale
 /// one.
-fn lost_files(backups: &Path, wanted: Option<&str>) -> Result<Vec<String>> {
+fn extraction_instructions(backups: &Path, wanted: Option<&str>) -> Result<Vec<String>> {
     let path = match wanted {
-        Some(wanted) => choose(wanted, backups)?.path,
+        Some(wanted) => resolve_snapshot(wanted, backups)?.path,
         None => match best_backup(backups, |_| true, cluster_uid) {
             Some(best) => backups.join(best.name),
             None => return Ok(Vec::new()),
         },
     };
-    let Some(record) = Source::open(&path)?.record else {
+    let Some(record) = RestoreSource::open(&path)?.record else {
         return Ok(Vec::new());
     };
     let mut files = record.sha256.keys();
@@ -57,7 +60,7 @@ fn lost_files(backups: &Path, wanted: Option<&str>) -> Result<Vec<String>> {
         return Ok(Vec::new());
     };
     let archive = path.join(archive);
-    let manifests = MANIFESTS.trim_start_matches('/');
+    let manifests = MANIFESTS_DIR.trim_start_matches('/');
     let unpack = ShellCommand::new("tar")
         .option("-xzpf", archive.display())
         .flag("-C /")

@@ -1,39 +1,43 @@
 //! Describes the local node: its control plane, its etcd member and any unfinished operation.
 
-use super::platform_tools::{has_own_tools, is_openshift, platform_without_etcd};
-use crate::control_plane::{JournalFile, Manifests, MemberDirs, NodeError, Parts, STATE_DIR};
-use crate::error::{RecoveryError, Result, failed, problem};
-use crate::journal::rollback_action::{OnNode, WayBack};
-use crate::journal::{Journal, Step};
+use super::platform_tools::{is_openshift, platform_restore_advice, platform_without_etcd};
+use crate::control_plane::{
+    ComponentManager, JournalFile, MemberDirs, NodeError, STATE_DIR, StaticPodManifests,
+};
+use crate::error::{RecoveryError, Result, error_context, problem};
+use crate::journal::rollback_action::{RollbackAction, RollbackNodeState};
+use crate::journal::{Journal, OperationStep};
 use crate::local_backups::recorded_member;
 use disk::durable_file;
-use etcd_client::{Connection, User};
-use host::addresses::is_here;
+use etcd_client::{ConnectionConfig, EtcdCredentials};
+use host::addresses::is_local_endpoint;
 use host::host_root::HostRoot;
-use platform::control_plane::{Component, ControlPlane, MANIFESTS, Part, StartedBy};
-use platform::join_settings::{manifest_that_joins, service_that_joins};
-use platform::{FoundEtcd, NodeFiles, Platform, RestoredBy};
-use restore::Wanted;
+use platform::control_plane::{
+    Component, ComponentInstance, ComponentLauncher, ControlPlane, MANIFESTS_DIR,
+};
+use platform::join_settings::{edit_manifest_to_join, edit_service_to_join};
+use platform::{LocatedEtcd, NodeFiles, Platform, RestoreMethod};
+use restore::RecoveryTarget;
 use std::io;
 use std::path::{Path, PathBuf};
 use text::shell::ShellCommand;
 
 /// A placeholder endpoint for a node on which etcd is gone.
-const NO_ENDPOINT: &str = "https://127.0.0.1:2379";
-const MICROSHIFT: &str = "/etc/microshift";
+const PLACEHOLDER_ENDPOINT: &str = "https://127.0.0.1:2379";
+const MICROSHIFT_CONFIG_DIR: &str = "/etc/microshift";
 
 /// A node whose control plane can be stopped and started.
-pub struct Node {
-    found: FoundEtcd,
-    user: Option<User>,
+pub struct LocalNode {
+    found: LocatedEtcd,
+    user: Option<EtcdCredentials>,
     /// Includes stopped components.
     pub(crate) control_plane: ControlPlane,
     /// The unfinished operation, if any.
     pub(crate) journal: Option<Journal>,
     /// What `--rollback` would have done when the node was loaded.
-    way_back_seen: Option<WayBack>,
+    way_back_seen: Option<RollbackAction>,
     pub(crate) journal_file: JournalFile,
-    pub(crate) parts: Parts,
+    pub(crate) parts: ComponentManager,
     pub backup_path: PathBuf,
 }
 
@@ -43,11 +47,11 @@ fn stopped_dir() -> PathBuf {
 }
 
 /// A view of the node's files in which stopped manifests still appear at their original paths.
-struct WithStopped;
+struct FilesWithStoppedPods;
 
-impl WithStopped {
+impl FilesWithStoppedPods {
     fn moved(path: &str) -> Option<String> {
-        let name = path.strip_prefix(MANIFESTS)?;
+        let name = path.strip_prefix(MANIFESTS_DIR)?;
         Some(format!("{}{name}", stopped_dir().display()))
     }
 
@@ -56,7 +60,7 @@ impl WithStopped {
     }
 }
 
-impl NodeFiles for WithStopped {
+impl NodeFiles for FilesWithStoppedPods {
     fn read(&self, path: &str) -> io::Result<Option<String>> {
         match (Self::root().read(path)?, Self::moved(path)) {
             (None, Some(moved)) => Self::root().read(&moved),
@@ -69,14 +73,14 @@ impl NodeFiles for WithStopped {
             || Self::moved(path).is_some_and(|moved| Self::root().exists(&moved))
     }
 
-    fn real_file(&self, path: &str) -> Option<String> {
-        Self::root().real_file(path)
+    fn resolve_file(&self, path: &str) -> Option<String> {
+        Self::root().resolve_file(path)
     }
 
-    fn names(&self, path: &str) -> Vec<String> {
-        let mut names = Self::root().names(path);
+    fn list_dir(&self, path: &str) -> Vec<String> {
+        let mut names = Self::root().list_dir(path);
         if let Some(moved) = Self::moved(path) {
-            let moved = Self::root().names(&moved);
+            let moved = Self::root().list_dir(&moved);
             // Skip partially written files.
             names.extend(moved.into_iter().filter(|name| !name.ends_with(".new")));
             names.sort();
@@ -86,8 +90,12 @@ impl NodeFiles for WithStopped {
     }
 }
 
-fn connection_of(found: &FoundEtcd, endpoint: &str, user: Option<User>) -> Connection {
-    Connection {
+fn build_connection(
+    found: &LocatedEtcd,
+    endpoint: &str,
+    user: Option<EtcdCredentials>,
+) -> ConnectionConfig {
+    ConnectionConfig {
         endpoint: endpoint.into(),
         ca_file: found.cacert.clone().map(PathBuf::from),
         cert_file: found.cert.clone().map(PathBuf::from),
@@ -96,16 +104,16 @@ fn connection_of(found: &FoundEtcd, endpoint: &str, user: Option<User>) -> Conne
     }
 }
 
-impl Node {
+impl LocalNode {
     /// Loads the node from its files. `wanted` is the requested backup and point in time. `user` is
     /// needed if etcd requires authentication.
-    pub async fn read(
+    pub async fn load(
         backup_path: &Path,
-        wanted: (Option<&str>, Option<Wanted>),
-        user: Option<User>,
+        wanted: (Option<&str>, Option<RecoveryTarget>),
+        user: Option<EtcdCredentials>,
     ) -> Result<Self> {
-        let found = platform::find(&WithStopped);
-        let found = if Path::new(MICROSHIFT).exists() {
+        let found = platform::locate_etcd(&FilesWithStoppedPods);
+        let found = if Path::new(MICROSHIFT_CONFIG_DIR).exists() {
             found.map_err(|error| {
                 problem!(
                     "{error}. If MicroShift's data was lost, first recreate the data directory \
@@ -117,7 +125,9 @@ impl Node {
         };
         // A disaster may have left no trace of etcd.
         let mut found = match found {
-            Err(_) if is_openshift() => FoundEtcd::at(NO_ENDPOINT.into(), Vec::new()),
+            Err(_) if is_openshift() => {
+                LocatedEtcd::from_endpoint(PLACEHOLDER_ENDPOINT.into(), Vec::new())
+            }
             found => found?,
         };
         if found.platform == Platform::Plain
@@ -125,49 +135,49 @@ impl Node {
         {
             found.platform = platform;
         }
-        let is_ours = match found.platform.restored_by() {
-            Some(RestoredBy::Parts | RestoredBy::OneService) => true,
-            Some(RestoredBy::ItsTools) | None => false,
+        let is_ours = match found.platform.restore_method() {
+            Some(RestoreMethod::Parts | RestoreMethod::OneService) => true,
+            Some(RestoreMethod::ItsTools) | None => false,
         };
         if !is_ours {
-            let own_member = connection_of(&found, &found.endpoint, user);
-            let tools = has_own_tools(&found, backup_path, wanted, &own_member).await?;
+            let own_member = build_connection(&found, &found.endpoint, user);
+            let tools = platform_restore_advice(&found, backup_path, wanted, &own_member).await?;
             return Err(RecoveryError::HasOwnTools(tools));
         }
         // A package may have installed an unused etcd.service.
-        let control_plane = ControlPlane::of(found.platform, &WithStopped)?;
+        let control_plane = ControlPlane::for_platform(found.platform, &FilesWithStoppedPods)?;
         let mut control_plane = control_plane.ok_or_else(|| {
             problem!(
                 "cannot determine how etcd is started on this node: no etcd manifest in \
-                 {MANIFESTS} and no etcd.service unit found"
+                 {MANIFESTS_DIR} and no etcd.service unit found"
             )
         })?;
         // MicroShift's peer URLs depend on its version, so take them from a backup, unless they
         // belong to another machine or an old address.
         if found.platform == Platform::MicroShift
             && let Some(own) = recorded_member(backup_path)
-            && own.peer_urls.iter().all(|url| is_here(url))
+            && own.peer_urls.iter().all(|url| is_local_endpoint(url))
         {
             control_plane.member.peer_urls = own.peer_urls.join(",");
         }
-        let journal_file = JournalFile::of_node(Path::new("/"));
-        let manifests = Manifests::new(Path::new(MANIFESTS), &stopped_dir());
-        let mut node = Node {
+        let journal_file = JournalFile::for_node(Path::new("/"));
+        let manifests = StaticPodManifests::new(Path::new(MANIFESTS_DIR), &stopped_dir());
+        let mut node = LocalNode {
             journal: journal_file.read()?,
             way_back_seen: None,
             found,
             user,
             control_plane,
             journal_file,
-            parts: Parts::new(manifests),
+            parts: ComponentManager::new(manifests),
             backup_path: backup_path.into(),
         };
-        node.way_back_seen = node.way_back_now();
+        node.way_back_seen = node.current_rollback_action();
         Ok(node)
     }
 
-    fn way_back_now(&self) -> Option<WayBack> {
-        Some(self.way_back(self.journal.as_ref()?))
+    fn current_rollback_action(&self) -> Option<RollbackAction> {
+        Some(self.rollback_action(self.journal.as_ref()?))
     }
 
     /// Locks out other processes. Fails if the node has changed since it was loaded, which can
@@ -175,7 +185,7 @@ impl Node {
     pub(crate) fn lock(&mut self) -> Result<()> {
         self.journal_file.lock(self.journal.as_ref())?;
         // Another process may have started etcd and exited before updating the journal.
-        if self.way_back_now() == self.way_back_seen {
+        if self.current_rollback_action() == self.way_back_seen {
             Ok(())
         } else {
             Err(NodeError::Changed.into())
@@ -196,14 +206,14 @@ impl Node {
         urls
     }
 
-    pub(crate) fn found(&self) -> &FoundEtcd {
+    pub(crate) fn discovered_etcd(&self) -> &LocatedEtcd {
         &self.found
     }
 
     /// Returns whether the on-disk member is restorable. MicroShift has no etcd binary to replay a
     /// WAL.
     pub(crate) fn can_restore_disk(&self) -> bool {
-        self.found.platform.restored_by() != Some(RestoredBy::OneService)
+        self.found.platform.restore_method() != Some(RestoreMethod::OneService)
     }
 
     /// Returns an `etcdctl` command that connects to the local member.
@@ -216,19 +226,19 @@ impl Node {
             .options("--user", self.user.as_ref().map(|user| &user.name))
     }
 
-    pub(crate) fn own_member(&self) -> Connection {
-        self.member_at(&self.found.endpoint)
+    pub(crate) fn local_connection(&self) -> ConnectionConfig {
+        self.connection_to(&self.found.endpoint)
     }
 
     /// Returns a connection to `endpoint` that uses this node's certificates.
-    pub(crate) fn member_at(&self, endpoint: &str) -> Connection {
-        connection_of(&self.found, endpoint, self.user.clone())
+    pub(crate) fn connection_to(&self, endpoint: &str) -> ConnectionConfig {
+        build_connection(&self.found, endpoint, self.user.clone())
     }
 
-    pub(crate) fn api_server(&self) -> Option<Connection> {
+    pub(crate) fn api_server_connection(&self) -> Option<ConnectionConfig> {
         let server = self.control_plane.api_server.as_ref()?;
         let (cert, key) = server.client.clone().unzip();
-        Some(Connection {
+        Some(ConnectionConfig {
             endpoint: server.url.clone(),
             ca_file: server.ca_file.clone().map(PathBuf::from),
             cert_file: cert.map(PathBuf::from),
@@ -252,10 +262,10 @@ impl Node {
     }
 
     /// Returns the old member's data and WAL directories, whether in place or moved aside.
-    pub(crate) fn old_data(&self) -> (PathBuf, Option<PathBuf>) {
+    pub(crate) fn old_data_dirs(&self) -> (PathBuf, Option<PathBuf>) {
         if let Some(journal) = &self.journal {
-            let dirs = self.dirs(&journal.own_dir());
-            if dirs.has_old() {
+            let dirs = self.dirs(&journal.work_dir_name());
+            if dirs.is_old_moved_aside() {
                 return (dirs.old_data_dir(), dirs.old_wal_dir());
             }
         }
@@ -265,47 +275,50 @@ impl Node {
         )
     }
 
-    pub(crate) fn etcd(&self) -> Result<&Part> {
+    pub(crate) fn etcd_component(&self) -> Result<&ComponentInstance> {
         let etcd = self.control_plane.part(Component::Etcd);
         etcd.ok_or_else(|| problem!("this node does not run etcd"))
     }
 
     pub(crate) fn etcd_processes(&self) -> Result<Vec<i32>> {
-        let etcd = self.etcd()?;
+        let etcd = self.etcd_component()?;
         Ok(self.parts.processes(&etcd.started_by, &etcd.command)?)
     }
 
     /// Returns whether the kubelet or systemd may start etcd.
     pub(crate) fn etcd_can_start(&self) -> bool {
-        let etcd = self.etcd();
+        let etcd = self.etcd_component();
         etcd.is_ok_and(|etcd| self.parts.can_start(&etcd.started_by))
     }
 
-    pub(crate) fn way_back(&self, journal: &Journal) -> WayBack {
-        let may_be_placed = journal.next >= Step::Place;
-        let dirs = self.dirs(&journal.own_dir());
-        let on_node = OnNode {
+    pub(crate) fn rollback_action(&self, journal: &Journal) -> RollbackAction {
+        let may_be_placed = journal.next >= OperationStep::Place;
+        let dirs = self.dirs(&journal.work_dir_name());
+        let on_node = RollbackNodeState {
             etcd_can_start: self.etcd_can_start(),
             has_old_member: dirs.has_old_member(may_be_placed),
         };
-        WayBack::from(journal, on_node)
+        RollbackAction::for_journal(journal, on_node)
     }
 
     /// Rewrites etcd's manifest or service so that an empty member joins `initial_cluster` instead
     /// of starting a new cluster. `is_check` makes this a dry run.
-    pub(crate) fn let_etcd_join(&self, initial_cluster: &str, is_check: bool) -> Result<()> {
-        let etcd = self.etcd()?;
-        let StartedBy::Manifest(file) = &etcd.started_by else {
-            let joined = service_that_joins(&WithStopped, initial_cluster)?;
+    pub(crate) fn configure_join(&self, initial_cluster: &str, is_check: bool) -> Result<()> {
+        let etcd = self.etcd_component()?;
+        let ComponentLauncher::Manifest(file) = &etcd.started_by else {
+            let joined = edit_service_to_join(&FilesWithStoppedPods, initial_cluster)?;
             if !is_check {
-                durable_file::replace_like(Path::new(&joined.path), joined.text.as_bytes())
-                    .map_err(failed(format!("cannot write {}", joined.path)))?;
+                durable_file::replace_preserving_attributes(
+                    Path::new(&joined.path),
+                    joined.text.as_bytes(),
+                )
+                .map_err(error_context(format!("cannot write {}", joined.path)))?;
             }
             return Ok(());
         };
-        let text = WithStopped.read(&format!("{MANIFESTS}/{file}"))?;
-        let text = text.ok_or_else(|| problem!("{MANIFESTS}/{file} no longer exists"))?;
-        let joined = manifest_that_joins(&text, initial_cluster)
+        let text = FilesWithStoppedPods.read(&format!("{MANIFESTS_DIR}/{file}"))?;
+        let text = text.ok_or_else(|| problem!("{MANIFESTS_DIR}/{file} no longer exists"))?;
+        let joined = edit_manifest_to_join(&text, initial_cluster)
             .map_err(|problem| problem!("cannot update the etcd manifest: {problem}"))?;
         if is_check {
             Ok(())

@@ -1,19 +1,19 @@
 //! Locates and probes the other members of the cluster.
 
 use crate::diagnosis::{PeerFacts, PeerState};
-use etcd_client::{Connection, MemberClient, client_urls_of_peer};
-use policy::metadata::Record;
+use etcd_client::{ConnectionConfig, MemberClient, fetch_peer_client_urls};
+use policy::metadata::BackupMetadata;
 use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
-const ANSWERS_WITHIN: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const CLIENT_PORT: &str = "2379";
 
 /// A peer's client endpoint that responds.
-pub(crate) struct Endpoint {
+pub(crate) struct PeerEndpoint {
     pub(crate) name: String,
     pub(crate) url: String,
     pub(crate) cluster_id: u64,
@@ -21,16 +21,16 @@ pub(crate) struct Endpoint {
 }
 
 /// A peer and its known addresses.
-pub(super) struct Peer {
+pub(super) struct PeerAddresses {
     pub(super) name: String,
     pub(super) peer_urls: Vec<String>,
     pub(super) client_urls: Vec<String>,
 }
 
-pub(super) type Names = BTreeMap<String, Vec<String>>;
+pub(super) type PeerUrlsByName = BTreeMap<String, Vec<String>>;
 
-pub(super) fn peers_of_record(members: &Names) -> Vec<Peer> {
-    let peers = members.iter().map(|(name, peer_urls)| Peer {
+pub(super) fn peers_from_urls(members: &PeerUrlsByName) -> Vec<PeerAddresses> {
+    let peers = members.iter().map(|(name, peer_urls)| PeerAddresses {
         name: name.clone(),
         peer_urls: peer_urls.clone(),
         client_urls: Vec::new(),
@@ -39,7 +39,7 @@ pub(super) fn peers_of_record(members: &Names) -> Vec<Peer> {
 }
 
 /// Returns the peer URLs of the members in a backup's metadata, by member name.
-pub(super) fn names_of(record: &Record) -> Names {
+pub(super) fn peer_urls_by_name(record: &BackupMetadata) -> PeerUrlsByName {
     let members = record.members.iter().map(|member| {
         let name = if member.name.is_empty() {
             member.id.clone()
@@ -52,16 +52,19 @@ pub(super) fn names_of(record: &Record) -> Names {
 }
 
 /// Returns the endpoints of the members that have quorum, connecting with `own`'s certificates.
-pub(super) async fn with_quorum(members: &Names, own: &Connection) -> Vec<Endpoint> {
+pub(super) async fn endpoints_with_quorum(
+    members: &PeerUrlsByName,
+    own: &ConnectionConfig,
+) -> Vec<PeerEndpoint> {
     let mut looks = JoinSet::new();
-    for peer in peers_of_record(members) {
+    for peer in peers_from_urls(members) {
         let connections = client_endpoints(&peer, &own.endpoint)
             .into_iter()
-            .map(|endpoint| Connection {
+            .map(|endpoint| ConnectionConfig {
                 endpoint,
                 ..own.clone()
             });
-        looks.spawn(look_at(peer, connections.collect()));
+        looks.spawn(probe_peer(peer, connections.collect()));
     }
     let seen = looks.join_all().await.into_iter();
     let mut all: Vec<_> = seen.filter_map(|(_, endpoint)| endpoint).collect();
@@ -71,7 +74,7 @@ pub(super) async fn with_quorum(members: &Names, own: &Connection) -> Vec<Endpoi
 }
 
 /// Queries peers for their missing client URLs, which an etcd 3.5 database does not always have.
-pub(super) async fn discover_client_urls(peers: &mut [Peer]) {
+pub(super) async fn discover_client_urls(peers: &mut [PeerAddresses]) {
     let mut asked = JoinSet::new();
     let unknown = peers
         .iter()
@@ -79,7 +82,7 @@ pub(super) async fn discover_client_urls(peers: &mut [Peer]) {
         .filter(|(_, peer)| peer.client_urls.is_empty());
     for (place, peer) in unknown {
         for url in peer.peer_urls.clone() {
-            asked.spawn(async move { (place, client_urls_of_peer(&url).await) });
+            asked.spawn(async move { (place, fetch_peer_client_urls(&url).await) });
         }
     }
     for (place, urls) in asked.join_all().await {
@@ -91,7 +94,7 @@ pub(super) async fn discover_client_urls(peers: &mut [Peer]) {
 
 /// Returns a peer's client URLs. If none are known, guesses the local member's port and the
 /// default.
-pub(super) fn client_endpoints(peer: &Peer, own: &str) -> Vec<String> {
+pub(super) fn client_endpoints(peer: &PeerAddresses, own: &str) -> Vec<String> {
     if !peer.client_urls.is_empty() {
         return peer.client_urls.clone();
     }
@@ -105,17 +108,17 @@ pub(super) fn client_endpoints(peer: &Peer, own: &str) -> Vec<String> {
     endpoints.collect()
 }
 
-pub(super) async fn look_at(
-    peer: Peer,
-    connections: Vec<Connection>,
-) -> (PeerFacts, Option<Endpoint>) {
+pub(super) async fn probe_peer(
+    peer: PeerAddresses,
+    connections: Vec<ConnectionConfig>,
+) -> (PeerFacts, Option<PeerEndpoint>) {
     let mut state = PeerState::Unreachable;
     let mut endpoint = None;
     for connection in connections {
-        let found = match state_of_client(&connection).await {
+        let found = match probe_client_endpoint(&connection).await {
             Ok((cluster_id, has_quorum)) => {
                 if has_quorum || endpoint.is_none() {
-                    endpoint = Some(Endpoint {
+                    endpoint = Some(PeerEndpoint {
                         name: peer.name.clone(),
                         url: connection.endpoint,
                         cluster_id,
@@ -134,7 +137,7 @@ pub(super) async fn look_at(
     }
     if !matches!(state, PeerState::Quorum | PeerState::Answers) {
         for url in &peer.peer_urls {
-            state = more_certain(state, state_of_address(url).await);
+            state = more_certain(state, probe_tcp(url).await);
         }
     }
     let facts = PeerFacts {
@@ -156,21 +159,21 @@ fn more_certain(one: PeerState, other: PeerState) -> PeerState {
 }
 
 /// Returns the member's cluster ID and whether it reports quorum, which may require authentication.
-async fn state_of_client(connection: &Connection) -> Result<(u64, bool), PeerState> {
+async fn probe_client_endpoint(connection: &ConnectionConfig) -> Result<(u64, bool), PeerState> {
     // Even if TLS fails, a TCP probe shows whether anything is listening.
     let Ok(member) = MemberClient::connect(connection).await else {
-        return Err(state_of_address(&connection.endpoint).await);
+        return Err(probe_tcp(&connection.endpoint).await);
     };
-    match (member.agreed_revision().await, member.status().await) {
+    match (member.linearizable_revision().await, member.status().await) {
         (agreed, Ok(status)) => Ok((status.cluster_id, matches!(agreed, Ok(Some(_))))),
         _ => Err(PeerState::Answers),
     }
 }
 
 /// Probes whether anything is listening at the URL's host and port.
-async fn state_of_address(url: &str) -> PeerState {
+async fn probe_tcp(url: &str) -> PeerState {
     let address = url.split_once("://").map_or(url, |(_, rest)| rest);
-    let connected = tokio::time::timeout(ANSWERS_WITHIN, TcpStream::connect(address)).await;
+    let connected = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
     match connected {
         Ok(Ok(_)) => PeerState::Answers,
         Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => PeerState::Stopped,

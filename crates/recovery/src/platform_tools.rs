@@ -5,30 +5,33 @@
 //! The commands are printed rather than run, because the tests do not cover these platforms.
 
 use super::new_machine;
-use super::peers::{Endpoint, names_of, with_quorum};
-use crate::error::{HasOwnTools, Result};
+use super::peers::{PeerEndpoint, endpoints_with_quorum, peer_urls_by_name};
+use crate::error::{PlatformManagedRestore, Result};
 use crate::instructions::cluster_restore;
 use crate::instructions::{kops, openshift, rancher};
 use crate::local_backups::best_backup;
 use disk::regular_file::read_small;
-use etcd_client::{Connection, MemberClient};
+use etcd_client::{ConnectionConfig, MemberClient};
 use host::host_root::HostRoot;
-use platform::control_plane::MANIFESTS;
-use platform::rancher::{Server, bootstrap_key, server};
-use platform::{FoundEtcd, Platform};
+use platform::control_plane::MANIFESTS_DIR;
+use platform::rancher::{RancherServer, bootstrap_key, read_server};
+use platform::{LocatedEtcd, Platform};
 use repository::directory::DEFAULT_ROOT;
-use restore::{OldMember, Source, Wanted, choose, cluster_uid, is_locked, value_in};
+use restore::{
+    RecoveryTarget, RestoreSource, StoppedMember, cluster_uid, is_locked, read_stored_value,
+    resolve_snapshot,
+};
 use std::path::{Path, PathBuf};
-use text::instruction::{Instruction, numbered};
+use text::instruction::{Instruction, format_numbered};
 use text::shell::ShellCommand;
 
 /// The directory for a backup that is reconstructed at a point in time.
-const THEN: &str = "/root/etcd-then";
+const POINT_IN_TIME_DIR: &str = "/root/etcd-then";
 const MAX_TOKEN_BYTES: u64 = 4096;
 const MAX_CERTIFICATE_BYTES: u64 = 1 << 20;
 const MAX_TEXT_BYTES: u64 = 1 << 20;
 /// Exists on two-node OpenShift clusters, where Pacemaker starts etcd.
-const PACEMAKER: &str = "/etc/corosync/corosync.conf";
+const COROSYNC_CONFIG: &str = "/etc/corosync/corosync.conf";
 const OPENSHIFT_CERTIFICATES: &str = "/etc/kubernetes/static-pod-resources/etcd-certs";
 
 /// Returns whether this is an OpenShift control-plane node, even if etcd's manifest is missing.
@@ -44,26 +47,26 @@ pub(super) fn platform_without_etcd() -> Option<Platform> {
     }
     let all = [Platform::Rke2, Platform::K3s];
     all.into_iter().find(|platform| {
-        server(&root, *platform).is_ok_and(|found| found.is_some_and(|all| all.is_installed))
+        read_server(&root, *platform).is_ok_and(|found| found.is_some_and(|all| all.is_installed))
     })
 }
 
 /// Builds the instructions for a platform on which `cluster-restore` makes no changes.
-pub(super) async fn has_own_tools(
-    found: &FoundEtcd,
+pub(super) async fn platform_restore_advice(
+    found: &LocatedEtcd,
     backups: &Path,
-    (wanted, moment): (Option<&str>, Option<Wanted>),
-    own_member: &Connection,
-) -> Result<HasOwnTools> {
+    (wanted, moment): (Option<&str>, Option<RecoveryTarget>),
+    own_member: &ConnectionConfig,
+) -> Result<PlatformManagedRestore> {
     let has_quorum = has_quorum(own_member).await;
     if !has_quorum && wanted.is_none() && moment.is_none() {
         let others = others_with_quorum(found, backups, own_member).await;
         if !others.is_empty() {
-            let text = only_this_node(found, &others)?;
-            return Ok(HasOwnTools { text, has_quorum });
+            let text = repair_member_instructions(found, &others)?;
+            return Ok(PlatformManagedRestore { text, has_quorum });
         }
     }
-    Ok(HasOwnTools {
+    Ok(PlatformManagedRestore {
         text: instructions(found, backups, (wanted, moment), has_quorum)?,
         has_quorum,
     })
@@ -71,24 +74,28 @@ pub(super) async fn has_own_tools(
 
 /// Returns the members in the newest backup that have quorum without this node.
 async fn others_with_quorum(
-    found: &FoundEtcd,
+    found: &LocatedEtcd,
     backups: &Path,
-    own_member: &Connection,
-) -> Vec<Endpoint> {
-    let best = best_backup(backups, |backup| can_be_of(found, backup), cluster_uid);
-    match best.as_ref().and_then(|best| best.record()) {
-        Some(record) => with_quorum(&names_of(record), own_member).await,
+    own_member: &ConnectionConfig,
+) -> Vec<PeerEndpoint> {
+    let best = best_backup(
+        backups,
+        |backup| matches_etcd_ca(found, backup),
+        cluster_uid,
+    );
+    match best.as_ref().and_then(|best| best.metadata()) {
+        Some(record) => endpoints_with_quorum(&peer_urls_by_name(record), own_member).await,
         None => Vec::new(),
     }
 }
 
-fn host(url: &str) -> Option<String> {
+fn url_host(url: &str) -> Option<String> {
     let (host, _port) = url.split_once("://")?.1.rsplit_once(':')?;
     Some(host.into())
 }
 
 /// Explains how to repair only this member. A full restore would lose all changes since the backup.
-fn only_this_node(found: &FoundEtcd, others: &[Endpoint]) -> Result<String> {
+fn repair_member_instructions(found: &LocatedEtcd, others: &[PeerEndpoint]) -> Result<String> {
     let names: Vec<_> = others.iter().map(|one| one.name.as_str()).collect();
     let mut lines = vec![format!(
         "etcd is unhealthy on this node, but the cluster still has quorum (responding members: \
@@ -96,18 +103,18 @@ fn only_this_node(found: &FoundEtcd, others: &[Endpoint]) -> Result<String> {
          not restore the cluster, or you will lose everything written since the backup.",
         names.join(", ")
     )];
-    let steps = match server(&HostRoot(Path::new("/")), found.platform)? {
+    let steps = match read_server(&HostRoot(Path::new("/")), found.platform)? {
         Some(server) => {
             // The server has to join a healthy peer, not its own address.
-            let address = others.first().and_then(|one| host(&one.url));
-            rancher::replace(&Server { address, ..server })
+            let address = others.first().and_then(|one| url_host(&one.url));
+            rancher::replace_member(&RancherServer { address, ..server })
         }
         None => vec![Instruction::new(
             "Follow the platform's documentation to repair or replace this node's etcd member.",
             &[],
         )],
     };
-    lines.extend(numbered(&steps));
+    lines.extend(format_numbered(&steps));
     lines.push(format!(
         "To restore the whole cluster anyway, specify a backup: {} BACKUP-NAME",
         cluster_restore::COMMAND
@@ -116,9 +123,9 @@ fn only_this_node(found: &FoundEtcd, others: &[Endpoint]) -> Result<String> {
 }
 
 fn instructions(
-    found: &FoundEtcd,
+    found: &LocatedEtcd,
     backups: &Path,
-    (wanted, moment): (Option<&str>, Option<Wanted>),
+    (wanted, moment): (Option<&str>, Option<RecoveryTarget>),
     has_quorum: bool,
 ) -> Result<String> {
     let wanted = wanted.filter(|wanted| *wanted != "latest");
@@ -179,38 +186,38 @@ fn instructions(
         return Ok(lines.join("\n"));
     }
     let mut best = match wanted {
-        Some(wanted) => Best::named(wanted, backups)?,
-        None => Best::of(found, backups),
+        Some(wanted) => BackupToRestore::from_name(wanted, backups)?,
+        None => BackupToRestore::find_latest(found, backups),
     };
     if moment.is_some() && wanted.is_none() && best.revision.is_none() {
-        lines.push(best.text(backups));
+        lines.push(best.describe(backups));
         return Ok(lines.join("\n"));
     }
-    let server = server(&root, found.platform)?;
+    let server = read_server(&root, found.platform)?;
     let mut keeps_disk = false;
     match wanted {
         _ if moment.is_some() => {}
         Some(_) => lines.push(format!("Using backup {}.", best.path.display())),
         None => {
-            lines.push(best.text(backups));
-            if let Some((text, is_newer)) = disk(found, &best) {
+            lines.push(best.describe(backups));
+            if let Some((text, is_newer)) = describe_disk(found, &best) {
                 lines.push(text);
                 keeps_disk = is_newer;
             }
         }
     }
     if let Some(server) = server.as_ref().filter(|_| !keeps_disk) {
-        lines.push(token(server, &best));
+        lines.push(describe_token(server, &best));
     }
     let mut steps = Vec::new();
     if let Some(moment) = moment {
         let restored = wanted.unwrap_or("latest");
-        steps.push(best.to_moment(restored, moment.flag(), backups));
-        best.path = THEN.into();
+        steps.push(best.point_in_time_step(restored, moment.flag(), backups));
+        best.path = POINT_IN_TIME_DIR.into();
     }
     let of_platform = match (server, found.platform) {
-        (Some(server), _) => of_server(&server, &best, keeps_disk),
-        (None, Platform::OpenShift) if Path::new(PACEMAKER).exists() => {
+        (Some(server), _) => rancher_steps(&server, &best, keeps_disk),
+        (None, Platform::OpenShift) if Path::new(COROSYNC_CONFIG).exists() => {
             lines.push(
                 "cluster-restore does not support two-node clusters in which Pacemaker manages \
                  etcd. Follow the \"two-node with fencing\" documentation for your OpenShift \
@@ -232,13 +239,13 @@ fn instructions(
             }
             let path = best.path.display().to_string();
             let source = if keeps_disk {
-                openshift::Source::Disk
+                openshift::OpenShiftRestoreSource::Disk
             } else {
-                openshift::Source::Backup(&path)
+                openshift::OpenShiftRestoreSource::Backup(&path)
             };
             openshift::restore(scripts, source, best.members == Some(1))
         }
-        (None, Platform::Kops) => of_kops(&best),
+        (None, Platform::Kops) => kops_steps(&best),
         _ => Vec::new(),
     };
     steps.extend(of_platform);
@@ -257,16 +264,17 @@ fn instructions(
     }
     if !steps.is_empty() {
         lines.push("Steps from the platform's documentation:".into());
-        lines.extend(numbered(&steps));
+        lines.extend(format_numbered(&steps));
     }
     Ok(lines.join("\n"))
 }
 
 /// Returns false only if the backup's archive has a different etcd CA than this node.
-fn can_be_of(found: &FoundEtcd, backup: &Path) -> bool {
+fn matches_etcd_ca(found: &LocatedEtcd, backup: &Path) -> bool {
     let Some(ca) = &found.cacert else { return true };
     let name = ca.trim_start_matches('/');
-    let archived = Source::open(backup).and_then(|source| source.archived(&|path| path == name));
+    let archived = RestoreSource::open(backup)
+        .and_then(|source| source.read_archived_files(&|path| path == name));
     let own = read_small(Path::new(ca), MAX_CERTIFICATE_BYTES);
     match (archived.ok().and_then(|mut all| all.remove(name)), own) {
         (Some(archived), Ok(own)) => archived.trim_ascii() == own.trim_ascii(),
@@ -274,36 +282,40 @@ fn can_be_of(found: &FoundEtcd, backup: &Path) -> bool {
     }
 }
 
-async fn has_quorum(own_member: &Connection) -> bool {
+async fn has_quorum(own_member: &ConnectionConfig) -> bool {
     let Ok(member) = MemberClient::connect(own_member).await else {
         return false;
     };
-    matches!(member.agreed_revision().await, Ok(Some(_)))
+    matches!(member.linearizable_revision().await, Ok(Some(_)))
 }
 
 /// The backup to restore.
-struct Best {
+struct BackupToRestore {
     path: PathBuf,
     revision: Option<i64>,
     members: Option<usize>,
 }
 
-impl Best {
-    fn of(found: &FoundEtcd, backups: &Path) -> Self {
-        let best = best_backup(backups, |backup| can_be_of(found, backup), cluster_uid);
-        let record = best.as_ref().and_then(|best| best.record());
-        Best {
+impl BackupToRestore {
+    fn find_latest(found: &LocatedEtcd, backups: &Path) -> Self {
+        let best = best_backup(
+            backups,
+            |backup| matches_etcd_ca(found, backup),
+            cluster_uid,
+        );
+        let record = best.as_ref().and_then(|best| best.metadata());
+        BackupToRestore {
             revision: record.map(|record| record.snapshot.revision),
             members: record.map(|record| record.members.len()),
             path: backups.join(best.map_or("BACKUP-NAME".into(), |best| best.name)),
         }
     }
 
-    fn named(wanted: &str, backups: &Path) -> Result<Self> {
-        let path = choose(wanted, backups)?.path;
-        let source = Source::open(&path)?;
+    fn from_name(wanted: &str, backups: &Path) -> Result<Self> {
+        let path = resolve_snapshot(wanted, backups)?.path;
+        let source = RestoreSource::open(&path)?;
         let record = source.record.as_ref();
-        Ok(Best {
+        Ok(BackupToRestore {
             revision: record.map(|record| record.snapshot.revision),
             members: record.map(|record| record.members.len()),
             path,
@@ -312,28 +324,36 @@ impl Best {
 
     /// Returns the step that reconstructs a backup at a point in time, reusing this backup's
     /// archive.
-    fn to_moment(&self, restored: &str, moment: ShellCommand, backups: &Path) -> Instruction {
+    fn point_in_time_step(
+        &self,
+        restored: &str,
+        moment: ShellCommand,
+        backups: &Path,
+    ) -> Instruction {
         let other_path = (backups != Path::new(DEFAULT_ROOT)).then(|| backups.display());
         let restore = ShellCommand::new("etcd-lifeboat restore")
             .arg(restored)
             .append(moment)
-            .option("--to-snapshot", format!("{THEN}/snapshot_then.db"))
+            .option(
+                "--to-snapshot",
+                format!("{POINT_IN_TIME_DIR}/snapshot_then.db"),
+            )
             .options("--backup-dir", other_path);
         Instruction {
             text: "On this node, reconstruct a backup as of the requested point in time:".into(),
             commands: vec![
-                format!("install -d -m 0700 {THEN}"),
+                format!("install -d -m 0700 {POINT_IN_TIME_DIR}"),
                 restore.into(),
                 ShellCommand::new("cp")
                     .arg(self.path.display())
                     .suffix("/static_kuberesources_*.tar.gz")
-                    .arg(format!("{THEN}/"))
+                    .arg(format!("{POINT_IN_TIME_DIR}/"))
                     .into(),
             ],
         }
     }
 
-    fn text(&self, backups: &Path) -> String {
+    fn describe(&self, backups: &Path) -> String {
         match self.revision {
             Some(revision) => format!(
                 "The most recent verified backup on this node is {} (revision {revision}). Check \
@@ -349,7 +369,7 @@ impl Best {
 }
 
 /// Describes the member's on-disk data, and returns whether it is newer than the backup.
-fn disk(found: &FoundEtcd, best: &Best) -> Option<(String, bool)> {
+fn describe_disk(found: &LocatedEtcd, best: &BackupToRestore) -> Option<(String, bool)> {
     let data_dir = found.data_dir.as_deref().map(Path::new)?;
     if is_locked(data_dir) {
         let text = format!(
@@ -358,7 +378,7 @@ fn disk(found: &FoundEtcd, best: &Best) -> Option<(String, bool)> {
         );
         return Some((text, false));
     }
-    let old = OldMember::read(data_dir, None).ok()?;
+    let old = StoppedMember::read(data_dir, None).ok()?;
     let is_newer = best.revision.is_none_or(|revision| old.revision > revision);
     let than = match best.revision {
         None => "",
@@ -372,18 +392,22 @@ fn disk(found: &FoundEtcd, best: &Best) -> Option<(String, bool)> {
     Some((text, is_newer))
 }
 
-fn of_server(server: &Server, best: &Best, keeps_disk: bool) -> Vec<Instruction> {
+fn rancher_steps(
+    server: &RancherServer,
+    best: &BackupToRestore,
+    keeps_disk: bool,
+) -> Vec<Instruction> {
     let path = best.path.display().to_string();
     let (source, first) = if keeps_disk {
         (
-            rancher::Source::Disk,
+            rancher::RancherRestoreSource::Disk,
             "the server with the most recent data on disk",
         )
-    } else if best.path == Path::new(THEN) {
-        (rancher::Source::Backup(&path), "this server")
+    } else if best.path == Path::new(POINT_IN_TIME_DIR) {
+        (rancher::RancherRestoreSource::Backup(&path), "this server")
     } else {
         (
-            rancher::Source::Backup(&path),
+            rancher::RancherRestoreSource::Backup(&path),
             "the server that has the chosen backup",
         )
     };
@@ -391,7 +415,7 @@ fn of_server(server: &Server, best: &Best, keeps_disk: bool) -> Vec<Instruction>
 }
 
 /// Describes whether this node's token can decrypt the backup's bootstrap data.
-fn token(server: &Server, best: &Best) -> String {
+fn describe_token(server: &RancherServer, best: &BackupToRestore) -> String {
     let file = format!("{}/server/token", server.data_dir);
     let token = read_small(Path::new(&file), MAX_TOKEN_BYTES).ok();
     let key = token.map(|token| bootstrap_key(&String::from_utf8_lossy(&token)));
@@ -410,7 +434,7 @@ fn token(server: &Server, best: &Best) -> String {
             "Cannot read the cluster token from {file}. The backup cannot be restored without \
              this token. {from_backup}"
         ),
-        Some(key) if value_in(&best.path, &key).is_some() => {
+        Some(key) if read_stored_value(&best.path, &key).is_some() => {
             format!("The token in {file} matches the backup.")
         }
         Some(_) => format!(
@@ -420,25 +444,28 @@ fn token(server: &Server, best: &Best) -> String {
     }
 }
 
-fn openshift_scripts() -> openshift::Scripts {
+fn openshift_scripts() -> openshift::OpenShiftScripts {
     let read = |name: &str| {
-        let path = Path::new(openshift::SCRIPTS).join(name);
+        let path = Path::new(openshift::SCRIPTS_DIR).join(name);
         let text = read_small(&path, MAX_TEXT_BYTES).ok()?;
         Some(String::from_utf8_lossy(&text).into_owned())
     };
     let restore = read("cluster-restore.sh").unwrap_or_default();
-    openshift::Scripts::of_node(&restore, read("quorum-restore.sh").as_deref())
+    openshift::OpenShiftScripts::from_contents(&restore, read("quorum-restore.sh").as_deref())
 }
 
-fn of_kops(best: &Best) -> Vec<Instruction> {
-    let manifests = std::fs::read_dir(MANIFESTS).into_iter().flatten().flatten();
+fn kops_steps(best: &BackupToRestore) -> Vec<Instruction> {
+    let manifests = std::fs::read_dir(MANIFESTS_DIR)
+        .into_iter()
+        .flatten()
+        .flatten();
     let texts = manifests.filter_map(|file| read_small(&file.path(), MAX_TEXT_BYTES).ok());
     let texts: Vec<_> = texts
         .map(|text| String::from_utf8_lossy(&text).into_owned())
         .collect();
-    let mut steps = kops::restore(&kops::stores(&texts));
+    let mut steps = kops::restore(&kops::backup_stores(&texts));
     if best.revision.is_some() {
-        steps.push(kops::own_backup(&best.path.display().to_string()));
+        steps.push(kops::scratch_restore_step(&best.path.display().to_string()));
     }
     steps
 }

@@ -1,8 +1,8 @@
 //! Renders a cluster's disaster recovery runbook as Markdown or as a self-contained HTML page.
 
 use crate::instructions::cluster_restore;
-use crate::instructions::scenarios::{Case, Node, cases};
-use cluster_client::status::runbook::{RunbookFacts, RunbookNode};
+use crate::instructions::scenarios::{FailureScenario, ScenarioNode, failure_scenarios};
+use cluster_client::status::runbook::{RunbookInputs, RunbookNode};
 use jiff::Timestamp;
 use pulldown_cmark::{Event, Options, Parser, html::push_html};
 use std::net::IpAddr;
@@ -14,7 +14,7 @@ use text::shell::ShellCommand;
 const BLANK: &str = "………………………………………………";
 
 /// Renders the runbook as Markdown.
-pub fn markdown(facts: &RunbookFacts, cluster: &str, now: Timestamp) -> String {
+pub fn render_markdown(facts: &RunbookInputs, cluster: &str, now: Timestamp) -> String {
     let mut text = format!(
         "# etcd disaster recovery runbook for {}\n\nGenerated {} UTC by etcd-lifeboat {}. \
          Regenerate this runbook with `kubectl lifeboat runbook` whenever a control-plane node \
@@ -24,15 +24,15 @@ pub fn markdown(facts: &RunbookFacts, cluster: &str, now: Timestamp) -> String {
          otherwise, they could form a second cluster with the old data.\n\nStart by running the \
          following read-only command on each node. It shows the node's state and what to do \
          next:\n\n{}\n",
-        plain(cluster),
+        escape_markdown(cluster),
         now.strftime("%Y-%m-%d %H:%M"),
         env!("CARGO_PKG_VERSION"),
-        fenced(&[cluster_restore::COMMAND.into()], ""),
+        code_block(&[cluster_restore::COMMAND.into()], ""),
     );
     let image = facts.image.as_deref().map(one_line);
     let image = image.as_deref().unwrap_or("ETCD-LIFEBOAT-IMAGE");
-    match cluster_restore::get_program(facts.platform, image) {
-        Some(step) => text += &format!("{}\n\n{}\n", step.text, fenced(&step.commands, "")),
+    match cluster_restore::install_binary_step(facts.platform, image) {
+        Some(step) => text += &format!("{}\n\n{}\n", step.text, code_block(&step.commands, "")),
         None => {
             text += "If `etcd-lifeboat` is not installed on the node, copy the kubectl plugin \
                 there; it is the same binary. Run this on any Linux machine that has the plugin \
@@ -41,24 +41,24 @@ pub fn markdown(facts: &RunbookFacts, cluster: &str, now: Timestamp) -> String {
         }
     }
     text += &nodes(&facts.nodes);
-    text += &backups(facts);
+    text += &backups_section(facts);
     text += &format!(
         "## Access and contacts\n\n| | |\n|---|---|\n| Root SSH access to the nodes | \
          {BLANK} |\n| Console access, if SSH fails | {BLANK} |\n| Encryption key for \
          Secrets, if held in an external KMS | {BLANK} |\n| Who authorizes a restore | \
          {BLANK} |\n\n"
     );
-    for (number, case) in (1..).zip(cases_of(facts)) {
+    for (number, case) in (1..).zip(recovery_scenarios(facts)) {
         text += &format!("## {number}. {}\n\n", case.title);
         for (number, step) in (1..).zip(&case.steps) {
-            text += &numbered(number, step);
+            text += &numbered_step(number, step);
         }
     }
     text
 }
 
-fn cases_of(facts: &RunbookFacts) -> Vec<Case> {
-    let nodes = facts.nodes.iter().map(|node| Node {
+fn recovery_scenarios(facts: &RunbookInputs) -> Vec<FailureScenario> {
+    let nodes = facts.nodes.iter().map(|node| ScenarioNode {
         name: name(&node.name),
         address: node.address.parse().ok().map(|address| match address {
             IpAddr::V4(address) => address.to_string(),
@@ -68,7 +68,7 @@ fn cases_of(facts: &RunbookFacts) -> Vec<Case> {
     let version = facts.nodes.first().map(|node| node.version.as_str());
     let minor = version.and_then(|version| version.split('.').nth(1)?.parse().ok());
     let nodes: Vec<_> = nodes.collect();
-    cases(facts.platform, minor.unwrap_or_default(), &nodes)
+    failure_scenarios(facts.platform, minor.unwrap_or_default(), &nodes)
 }
 
 /// Replaces an invalid node name with a placeholder, because a shell could misinterpret it.
@@ -93,13 +93,13 @@ fn nodes(nodes: &[RunbookNode]) -> String {
             runtime,
             system,
         } = node;
-        let cells = [name, address, version, runtime, system].map(|cell| plain(cell));
+        let cells = [name, address, version, runtime, system].map(|cell| escape_markdown(cell));
         text += &format!("| {} |\n", cells.join(" | "));
     }
     text + "\n"
 }
 
-fn backups(facts: &RunbookFacts) -> String {
+fn backups_section(facts: &RunbookInputs) -> String {
     let mut text = String::from(
         "## Backups\n\n- On each control-plane node, in `/var/lib/etcd-auto-backup`. Run \
          `etcd-lifeboat list` on the node to see them.\n",
@@ -107,8 +107,8 @@ fn backups(facts: &RunbookFacts) -> String {
     for volume in &facts.volumes {
         text += &format!(
             "- On volume {} (PVC {})\n",
-            plain(&volume.place),
-            plain(&volume.claim)
+            escape_markdown(&volume.place),
+            escape_markdown(&volume.claim)
         );
     }
     if facts.copies.is_empty() {
@@ -131,25 +131,25 @@ fn backups(facts: &RunbookFacts) -> String {
             .to_string()
     });
     let commands: Vec<_> = commands.collect();
-    text + &fenced(&commands, "") + "\n"
+    text + &code_block(&commands, "") + "\n"
 }
 
-fn numbered(number: usize, step: &Instruction) -> String {
+fn numbered_step(number: usize, step: &Instruction) -> String {
     let mut text = format!("{number}. {}\n", step.text);
     if !step.commands.is_empty() {
-        text += &format!("\n{}", fenced(&step.commands, "   "));
+        text += &format!("\n{}", code_block(&step.commands, "   "));
     }
     text + "\n"
 }
 
-fn fenced(commands: &[String], indent: &str) -> String {
+fn code_block(commands: &[String], indent: &str) -> String {
     let lines = commands.iter().map(|command| one_line(command));
     let lines: String = lines.map(|line| format!("{indent}{line}\n")).collect();
     format!("{indent}```sh\n{lines}{indent}```\n")
 }
 
 /// Escapes and truncates text from the cluster, which anyone who can register a node controls.
-fn plain(text: &str) -> String {
+fn escape_markdown(text: &str) -> String {
     const MAX_CHARS: usize = 200;
     let mut plain = String::new();
     for char in one_line(text).chars().take(MAX_CHARS) {
@@ -172,7 +172,7 @@ th,td{border:1px solid #999;padding:.3em .5em;text-align:left;overflow-wrap:anyw
 @media print{body{margin:0;font-size:9pt}pre{border:1px solid #999;background:none}}";
 
 /// Converts the runbook to HTML. Embedded HTML is escaped, because cluster names are untrusted.
-pub fn html(markdown: &str) -> String {
+pub fn render_html(markdown: &str) -> String {
     let options = Options::ENABLE_TABLES;
     let events = Parser::new_ext(markdown, options).map(|event| match event {
         Event::Html(text) | Event::InlineHtml(text) => Event::Text(text),
@@ -192,7 +192,7 @@ mod tests {
     use super::*;
     use platform::Platform;
 
-    fn facts(platform: Platform) -> RunbookFacts {
+    fn facts(platform: Platform) -> RunbookInputs {
         let node = |number| RunbookNode {
             name: format!("node{number}"),
             address: format!("10.0.0.{number}"),
@@ -200,7 +200,7 @@ mod tests {
             system: "a | b `c` <script>alert(1)</script> [d](javascript:e)\n# f".into(),
             ..RunbookNode::default()
         };
-        RunbookFacts {
+        RunbookInputs {
             platform,
             namespace: "etcd-lifeboat".into(),
             nodes: (1..=3).map(node).collect(),
@@ -211,9 +211,9 @@ mod tests {
     }
 
     #[test]
-    fn names_of_a_cluster_are_only_text() {
+    fn text_from_cluster_is_escaped() {
         let now = "2026-12-20T20:00:00Z".parse().unwrap();
-        let page = html(&markdown(&facts(Platform::Kubeadm), "<b>", now));
+        let page = render_html(&render_markdown(&facts(Platform::Kubeadm), "<b>", now));
         for bad in ["<script", "<b>", "href", "<h1># f", "<code>c</code>"] {
             assert!(!page.contains(bad), "{bad}: {page}");
         }

@@ -1,29 +1,29 @@
 //! Summarizes the backups in a directory, including those of additional etcd instances.
 
-use crate::directory::disk_use::DiskUse;
-use crate::directory::{Entry, Kind, Provenance, Repository, RepositoryError};
+use crate::directory::disk_use::DiskUsage;
+use crate::directory::{EntryKind, Provenance, Repository, RepositoryEntry, RepositoryError};
 use jiff::Timestamp;
-use policy::metadata::{Level, Record, SpaceRecord};
+use policy::metadata::{BackupMetadata, Level, QuotaUsage};
 use serde::Serialize;
 use std::collections::BTreeSet;
 
 /// The contents of a backup directory.
-pub struct Status {
+pub struct RepositoryStatus {
     /// The entries of each etcd instance, newest first.
     pub entries: Vec<EntryStatus>,
     /// The disk space that the backups use together.
     pub used_bytes: u64,
 }
 
-impl Status {
+impl RepositoryStatus {
     pub fn read(repository: &Repository) -> Result<Self, RepositoryError> {
         let (mut entries, mut used_bytes) = read_entries(repository, None)?;
-        for (etcd, repository) in repository.other_etcds()? {
+        for (etcd, repository) in repository.additional_etcds()? {
             let (of_other, bytes) = read_entries(&repository, Some(&etcd))?;
             entries.extend(of_other);
             used_bytes = used_bytes.saturating_add(bytes);
         }
-        Ok(Status {
+        Ok(RepositoryStatus {
             entries,
             used_bytes,
         })
@@ -64,7 +64,7 @@ pub struct EntryStatus {
     pub verified: Vec<Level>,
     /// etcd's space usage at backup time. Missing in older backups.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub space: Option<SpaceRecord>,
+    pub space: Option<QuotaUsage>,
     /// Whether the backup is protected from automatic removal.
     pub held: bool,
     /// The reason that the backup is unreadable, corrupt, incomplete or not restorable.
@@ -79,22 +79,22 @@ pub struct EntryStatus {
 }
 
 impl EntryStatus {
-    fn new(entry: Entry, etcd: Option<String>, disk_use: &DiskUse) -> Self {
+    fn new(entry: RepositoryEntry, etcd: Option<String>, disk_use: &DiskUsage) -> Self {
         let (kind, problem) = match &entry.kind {
-            Kind::Backup(backup) => ("backup", backup.record.problem().map(String::from)),
-            Kind::Unreadable(problem) => ("unreadable", Some(problem.clone())),
-            Kind::Foreign => ("foreign", None),
-            Kind::Partial => ("partial", None),
+            EntryKind::Backup(backup) => ("backup", backup.record.problem().map(String::from)),
+            EntryKind::Unreadable(problem) => ("unreadable", Some(problem.clone())),
+            EntryKind::Foreign => ("foreign", None),
+            EntryKind::Partial => ("partial", None),
         };
         let what = match &entry.kind {
-            Kind::Backup(backup) if backup.record.damage.is_some() => {
+            EntryKind::Backup(backup) if backup.record.damage.is_some() => {
                 "disk corruption detected in backup"
             }
-            Kind::Backup(backup) if backup.record.incomplete.is_some() => "incomplete backup",
-            Kind::Backup(_) => "cannot restore backup",
+            EntryKind::Backup(backup) if backup.record.incomplete.is_some() => "incomplete backup",
+            EntryKind::Backup(_) => "cannot restore backup",
             _ => "cannot read backup",
         };
-        let record = entry.record().cloned();
+        let record = entry.metadata().cloned();
         let own_disk_bytes = disk_use.freed_by(&BTreeSet::from([entry.name.as_str()]));
         EntryStatus {
             own_disk_bytes: (kind != "foreign").then_some(own_disk_bytes),
@@ -112,7 +112,7 @@ impl EntryStatus {
             time: record.as_ref().map(|record| record.started_at),
             revision: record.as_ref().map(|record| record.snapshot.revision),
             size_bytes: record.as_ref().map(|record| record.snapshot.size_bytes),
-            written_bytes: record.as_ref().map(Record::written_on_disk_bytes),
+            written_bytes: record.as_ref().map(BackupMetadata::written_on_disk_bytes),
             space: record.as_ref().and_then(|record| record.space.clone()),
             verified: record
                 .map(|record| record.verified.clone())
@@ -129,10 +129,10 @@ fn read_entries(
     let entries = repository.entries()?;
     let ours: Vec<_> = entries
         .iter()
-        .filter(|entry| !matches!(entry.kind, Kind::Foreign))
+        .filter(|entry| !matches!(entry.kind, EntryKind::Foreign))
         .cloned()
         .collect();
-    let disk_use = DiskUse::of(repository, &ours, &|| ());
+    let disk_use = DiskUsage::measure(repository, &ours, &|| ());
     let used_bytes = disk_use.used_bytes();
     let listed = entries
         .into_iter()

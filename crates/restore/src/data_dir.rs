@@ -1,19 +1,22 @@
 //! Builds a data directory in `member.new` and publishes it with a single rename.
 
-use super::database::{changed, write};
+use super::database::{rewrite_pages, write_rewritten_pages};
 use super::error::RestoreError;
 use super::owner;
-use super::plan::Plan;
+use super::plan::RestorePlan;
 use super::settings::RestoreSettings;
 use crate::leftovers;
-use crate::leftovers::{Done, MEMBER, MEMBER_NEW, RECORD, RestoreRecord, files_in, new_segment};
-use crate::place_database::{Placing, place};
-use crate::point_in_time::roll_forward::later;
-use crate::verify::{Proof, prove};
+use crate::leftovers::{
+    CompletedRestore, MEMBER, MEMBER_NEW, RESTORE_METADATA_FILE, RestoreMetadata, files_in,
+    staged_segment_path,
+};
+use crate::place_database::{CopyMethod, clone_or_copy};
+use crate::point_in_time::roll_forward::move_to_recovery_point;
+use crate::verify::{VerificationMethod, verify_against_source};
 use disk::durable_file;
-use disk::progress::Monitor;
-use etcd_file::Part;
-use etcd_file::new_cluster::Changes;
+use disk::progress::ProgressMonitor;
+use etcd_file::FilePrefix;
+use etcd_file::new_cluster::ClusterChanges;
 use etcd_file::raft::{WalWriter, snapshot_file};
 use jiff::Timestamp;
 use rustix::fs::FlockOperation;
@@ -26,11 +29,11 @@ use std::path::{Path, PathBuf};
 
 /// The result of a successful restore.
 #[derive(Debug, Clone, Serialize)]
-pub struct Restored {
+pub struct RestoreOutcome {
     /// How the data was verified.
-    pub proof: Proof,
+    pub proof: VerificationMethod,
     /// How the database was cloned or copied.
-    pub placed: Placing,
+    pub placed: CopyMethod,
     /// Total size of the pages that were rewritten.
     pub rewritten_bytes: u64,
     /// A note on who owns the data directory and how to change that. `None` if none is needed.
@@ -39,12 +42,12 @@ pub struct Restored {
 
 /// Creates the data directory that `plan` describes.
 pub fn restore(
-    plan: &Plan,
+    plan: &RestorePlan,
     now: Timestamp,
-    monitor: &dyn Monitor,
-) -> Result<Restored, RestoreError> {
+    monitor: &dyn ProgressMonitor,
+) -> Result<RestoreOutcome, RestoreError> {
     let settings = &plan.settings;
-    let place = Place::prepare(settings)?;
+    let place = DataDirBuilder::prepare(settings)?;
     let built = place.build(plan, settings, now, monitor);
     match built.and_then(|restored| place.publish().map(|()| restored)) {
         Ok(restored) => Ok(restored),
@@ -56,10 +59,10 @@ pub fn restore(
 }
 
 /// A data directory under construction.
-struct Place {
+struct DataDirBuilder {
     data_dir: PathBuf,
     member_new: PathBuf,
-    wal: Wal,
+    wal: WalLocation,
     /// Identifies this restore, so that its leftovers can be recognized after a crash.
     id: String,
     /// True if this restore created the data directory.
@@ -70,17 +73,17 @@ struct Place {
     _lock: File,
 }
 
-enum Wal {
+enum WalLocation {
     InMember,
     /// A separate directory, which the same rename cannot publish. Its segment stays empty until
     /// the last step, and etcd does not start with an empty segment.
     Apart(PathBuf),
 }
 
-impl Place {
+impl DataDirBuilder {
     /// Checks that the directory is empty, locks it, and removes the leftovers of a killed restore.
     fn prepare(settings: &RestoreSettings) -> Result<Self, RestoreError> {
-        leftovers::check(&settings.data_dir, settings.wal_dir.as_deref())?;
+        leftovers::check_empty(&settings.data_dir, settings.wal_dir.as_deref())?;
         let data_dir = settings.data_dir.clone();
         let is_created = data_dir.symlink_metadata().is_err();
         durable_file::create_parents(&data_dir)
@@ -95,17 +98,17 @@ impl Place {
             Err(error) => return Err(RestoreError::io("lock", &data_dir)(error.into())),
         }
         // Another restore may have ended before the lock was taken.
-        if let Some(left) = leftovers::check(&data_dir, settings.wal_dir.as_deref())? {
+        if let Some(left) = leftovers::check_empty(&data_dir, settings.wal_dir.as_deref())? {
             left.remove()?;
         }
         let wal_dir = settings.wal_dir.as_deref();
-        Ok(Place {
+        Ok(DataDirBuilder {
             had_wal_dir: wal_dir.is_some_and(|dir| dir.symlink_metadata().is_ok()),
             member_new: data_dir.join(MEMBER_NEW),
             data_dir,
             wal: match &settings.wal_dir {
-                Some(dir) => Wal::Apart(dir.clone()),
-                None => Wal::InMember,
+                Some(dir) => WalLocation::Apart(dir.clone()),
+                None => WalLocation::InMember,
             },
             id: settings.id.clone(),
             is_created,
@@ -115,46 +118,46 @@ impl Place {
 
     fn build(
         &self,
-        plan: &Plan,
+        plan: &RestorePlan,
         settings: &RestoreSettings,
         now: Timestamp,
-        monitor: &dyn Monitor,
-    ) -> Result<Restored, RestoreError> {
+        monitor: &dyn ProgressMonitor,
+    ) -> Result<RestoreOutcome, RestoreError> {
         let create_dir = |path: &Path| {
             durable_file::create_dir_all(path).map_err(RestoreError::io("create", path))
         };
         create_dir(&self.member_new)?;
-        self.write_mark(settings)?;
+        self.write_marker(settings)?;
         let snap = self.member_new.join("snap");
         create_dir(&snap)?;
         let db = snap.join("db");
-        let placed = place(&plan.source, &db, monitor)?;
-        let copied = placed.read(&plan.source, &db)?;
-        let proof = prove(
+        let placed = clone_or_copy(&plan.source, &db, monitor)?;
+        let copied = placed.open_reader(&plan.source, &db)?;
+        let proof = verify_against_source(
             &plan.source,
             &copied,
             settings.skip_hash_check,
             &self.member_new,
             monitor,
         )?;
-        let changes = Changes {
+        let changes = ClusterChanges {
             members: Some(plan.members.clone()),
             revision: plan.target.as_ref().map(|target| target.revision),
         };
         let source = &plan.source;
         let file = (&placed.file, &*db);
-        let later = later(source, &copied.file, file, &self.member_new, monitor)?;
+        let later = move_to_recovery_point(source, &copied.file, file, &self.member_new, monitor)?;
         let data = match &later {
             Some(later) => later.data(),
-            None => Part::first(&copied.file, source.data_bytes),
+            None => FilePrefix::new(&copied.file, source.data_bytes),
         };
-        let rewritten = changed(&source.path, &data, &plan.facts, &changes)?;
+        let rewritten = rewrite_pages(&source.path, &data, &plan.facts, &changes)?;
         let rewritten_bytes = (rewritten.pages.len() + rewritten.metas.len()) as u64;
-        write(&placed.file, &db, &rewritten)?;
+        write_rewritten_pages(&placed.file, &db, &rewritten)?;
         let placing = placed.placing;
         drop((copied, placed));
 
-        self.write_record(plan, settings, now, placing)?;
+        self.write_metadata(plan, settings, now, placing)?;
         self.write_wal(plan)?;
         if plan.etcd_version.has_snapshot_file() {
             let (name, bytes) = snapshot_file(&plan.members);
@@ -162,12 +165,12 @@ impl Place {
             durable_file::write(&path, &bytes).map_err(RestoreError::io("write", &path))?;
         }
         durable_file::sync_dir(&snap).map_err(RestoreError::io("sync", &snap))?;
-        self.give_to_owner(settings)?;
+        self.inherit_owner(settings)?;
         let owner = match settings.witnesses.data_dir {
             Some(_) => None,
-            None => owner::to_change(&self.data_dir, settings.wal_dir.as_deref()),
+            None => owner::ownership_hint(&self.data_dir, settings.wal_dir.as_deref()),
         };
-        Ok(Restored {
+        Ok(RestoreOutcome {
             owner,
             proof,
             placed: placing,
@@ -176,64 +179,64 @@ impl Place {
     }
 
     /// Writes preliminary metadata before anything else, to mark the directory as a restore's.
-    fn write_mark(&self, settings: &RestoreSettings) -> Result<(), RestoreError> {
-        let mark = RestoreRecord {
+    fn write_marker(&self, settings: &RestoreSettings) -> Result<(), RestoreError> {
+        let mark = RestoreMetadata {
             version: 1,
             id: self.id.clone(),
             wal_dir: settings.wal_dir.clone(),
             had_wal_dir: self.had_wal_dir,
             done: None,
         };
-        let path = self.member_new.join(RECORD);
+        let path = self.member_new.join(RESTORE_METADATA_FILE);
         let json = serde_json::to_vec_pretty(&mark).map_err(io::Error::from);
         json.and_then(|json| durable_file::write(&path, &json))
             .and_then(|()| durable_file::sync_dir(&self.member_new))
             .map_err(RestoreError::io("write", &path))
     }
 
-    fn write_record(
+    fn write_metadata(
         &self,
-        plan: &Plan,
+        plan: &RestorePlan,
         settings: &RestoreSettings,
         now: Timestamp,
-        placed: Placing,
+        placed: CopyMethod,
     ) -> Result<(), RestoreError> {
-        let record = RestoreRecord {
+        let record = RestoreMetadata {
             version: 1,
             id: self.id.clone(),
             wal_dir: settings.wal_dir.clone(),
             had_wal_dir: self.had_wal_dir,
-            done: Some(Done {
+            done: Some(CompletedRestore {
                 restored_at: now,
                 snapshot: plan.source.path.to_string_lossy().into_owned(),
                 cluster_id: format!("{:x}", plan.cluster_id),
                 member_id: format!("{:x}", plan.member_id),
                 revision: plan.revision(),
-                shares_blocks_with_snapshot: placed == Placing::Clone,
+                shares_blocks_with_snapshot: placed == CopyMethod::Clone,
             }),
         };
-        let path = self.member_new.join(RECORD);
+        let path = self.member_new.join(RESTORE_METADATA_FILE);
         let json = serde_json::to_vec_pretty(&record).map_err(io::Error::from);
         json.and_then(|json| durable_file::replace(&path, &json))
             .map_err(RestoreError::io("write", &path))
     }
 
-    fn write_wal(&self, plan: &Plan) -> Result<(), RestoreError> {
+    fn write_wal(&self, plan: &RestorePlan) -> Result<(), RestoreError> {
         let bytes = WalWriter::new_cluster(&plan.members, plan.member_id, plan.cluster_id);
         let (dir, file, is_apart) = match &self.wal {
-            Wal::InMember => {
+            WalLocation::InMember => {
                 let dir = self.member_new.join("wal");
-                let file = dir.join(WalWriter::FILE);
+                let file = dir.join(WalWriter::FILE_NAME);
                 (dir, file, false)
             }
-            Wal::Apart(dir) => (dir.clone(), new_segment(dir, &self.id), true),
+            WalLocation::Apart(dir) => (dir.clone(), staged_segment_path(dir, &self.id), true),
         };
         durable_file::create_parents(&dir)
             .and_then(|()| durable_file::create_dir_all(&dir))
             .map_err(RestoreError::io("create", &dir))?;
         durable_file::write(&file, &bytes).map_err(RestoreError::io("write", &file))?;
         if is_apart {
-            let empty = dir.join(WalWriter::FILE);
+            let empty = dir.join(WalWriter::FILE_NAME);
             durable_file::write(&empty, b"").map_err(RestoreError::io("write", &empty))?;
         }
         durable_file::sync_dir(&dir).map_err(RestoreError::io("sync", &dir))
@@ -241,7 +244,7 @@ impl Place {
 
     /// Gives the new files to the owner of the existing or replaced directory, because etcd often
     /// runs as another user.
-    fn give_to_owner(&self, settings: &RestoreSettings) -> Result<(), RestoreError> {
+    fn inherit_owner(&self, settings: &RestoreSettings) -> Result<(), RestoreError> {
         let wal_dir = settings.wal_dir.as_deref();
         let existing = Some(self.data_dir.as_path()).filter(|_| !self.is_created);
         let existing = existing.or(settings.witnesses.data_dir.as_deref());
@@ -260,7 +263,7 @@ impl Place {
             made.extend(files_in(dir).map_err(RestoreError::io("list", dir))?);
         }
         for path in made {
-            durable_file::give_to(&path, user, group)
+            durable_file::set_owner_recursive(&path, user, group)
                 .map_err(RestoreError::io("change the owner of", &path))?;
         }
         let dirs = [
@@ -286,9 +289,9 @@ impl Place {
             },
         };
         durable_file::publish(&self.member_new, &member).map_err(failed)?;
-        if let Wal::Apart(dir) = &self.wal {
-            let segment = dir.join(WalWriter::FILE);
-            let new = new_segment(dir, &self.id);
+        if let WalLocation::Apart(dir) = &self.wal {
+            let segment = dir.join(WalWriter::FILE_NAME);
+            let new = staged_segment_path(dir, &self.id);
             durable_file::rename(&new, &segment).map_err(RestoreError::io("publish", &segment))?;
             durable_file::sync_dir(dir).map_err(failed)?;
         }
@@ -297,7 +300,8 @@ impl Place {
 
     /// Removes the partial result on a best-effort basis. The next restore removes the rest.
     fn discard(&self, settings: &RestoreSettings) {
-        if let Ok(Some(left)) = leftovers::check(&self.data_dir, settings.wal_dir.as_deref()) {
+        if let Ok(Some(left)) = leftovers::check_empty(&self.data_dir, settings.wal_dir.as_deref())
+        {
             let _ = left.remove();
         }
         if self.is_created {

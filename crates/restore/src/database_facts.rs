@@ -2,12 +2,12 @@
 
 use super::error::RestoreError;
 use etcd_file::ReadAt;
-use etcd_file::bolt::{Bolt, Rewrite};
-use etcd_file::new_cluster::{Facts, facts};
+use etcd_file::bolt::{BoltFile, BoltRewrite};
+use etcd_file::new_cluster::{DatabaseInfo, read_database_info};
 use std::path::Path;
 
-pub fn read_facts(data: &dyn ReadAt, path: &Path) -> Result<Facts, RestoreError> {
-    let bolt = Bolt::open(data).map_err(|error| RestoreError::damaged(path, error))?;
-    let rewrite = Rewrite::of(&bolt).map_err(|error| RestoreError::damaged(path, error))?;
-    facts(&rewrite).map_err(RestoreError::facts(path))
+pub fn read_database_info(data: &dyn ReadAt, path: &Path) -> Result<DatabaseInfo, RestoreError> {
+    let bolt = BoltFile::open(data).map_err(|error| RestoreError::corrupt(path, error))?;
+    let rewrite = BoltRewrite::new(&bolt).map_err(|error| RestoreError::corrupt(path, error))?;
+    read_database_info(&rewrite).map_err(RestoreError::from_database_info_error(path))
 }

@@ -1,13 +1,13 @@
 //! Defines the error type for restores.
 
-use super::refusal::Refusal;
-use crate::new_cluster::initial_cluster::ClusterProblem;
-use crate::new_cluster::revision_bump::RevisionProblem;
-use change_log::InSegment;
-use disk::regular_file::OpenError;
-use etcd_file::Failure;
-use etcd_file::new_cluster::FactsError;
-use platform::etcd_version::VersionProblem;
+use super::refusal::RestoreRefusal;
+use crate::new_cluster::initial_cluster::InitialClusterError;
+use crate::new_cluster::revision_bump::RevisionBumpError;
+use change_log::IndexedSegmentError;
+use disk::regular_file::FileOpenError;
+use etcd_file::FileAccessError;
+use etcd_file::new_cluster::DatabaseInfoError;
+use platform::etcd_version::EtcdVersionError;
 use repository::change_log::ChangeLogError;
 use repository::directory::RepositoryError;
 use repository::timeline::TimelineError;
@@ -24,13 +24,13 @@ pub enum RestoreError {
     #[error(transparent)]
     Find(#[from] VerifyError),
     #[error(transparent)]
-    Open(#[from] OpenError),
+    Open(#[from] FileOpenError),
     #[error(transparent)]
-    Cluster(#[from] ClusterProblem),
+    Cluster(#[from] InitialClusterError),
     #[error(transparent)]
-    Version(#[from] VersionProblem),
+    Version(#[from] EtcdVersionError),
     #[error(transparent)]
-    Revision(#[from] RevisionProblem),
+    Revision(#[from] RevisionBumpError),
     #[error(
         "{path} has no SHA-256 trailer: the file is truncated or is not a snapshot. If it is a \
          database file from a stopped member, use --skip-hash-check"
@@ -51,7 +51,10 @@ pub enum RestoreError {
     )]
     DamagedBackup { path: PathBuf, problem: String },
     #[error("{path} is not restorable: {refusal}. {}", .refusal.advice())]
-    Refused { path: PathBuf, refusal: Refusal },
+    Refused {
+        path: PathBuf,
+        refusal: RestoreRefusal,
+    },
     #[error(
         "{path} contains stale data from a member that was removed from the cluster. Restore \
          from a backup or from another member's disk"
@@ -76,7 +79,10 @@ pub enum RestoreError {
     )]
     NotSynced { path: PathBuf, source: io::Error },
     #[error("cannot verify {path}: {problem}")]
-    NotChecked { path: PathBuf, problem: Failure },
+    NotChecked {
+        path: PathBuf,
+        problem: FileAccessError,
+    },
     #[error(
         "not enough space in {path}: the database needs {needed_bytes} bytes, but only \
          {free_bytes} are available. Free up space or use another disk"
@@ -135,7 +141,7 @@ pub enum RestoreError {
     #[error(transparent)]
     ChangeLog(#[from] ChangeLogError),
     #[error("cannot use the change log: {0}")]
-    Segment(#[from] InSegment),
+    Segment(#[from] IndexedSegmentError),
     #[error("cannot replay the WAL: {problem}")]
     NotReplayed { problem: String },
     #[error("interrupted; nothing was restored")]
@@ -190,7 +196,7 @@ impl RestoreError {
         RestoreError::NotReplayed { problem }
     }
 
-    pub(super) fn damaged(path: &Path, problem: impl ToString) -> RestoreError {
+    pub(super) fn corrupt(path: &Path, problem: impl ToString) -> RestoreError {
         RestoreError::Damaged {
             path: path.into(),
             problem: problem.to_string(),
@@ -198,9 +204,9 @@ impl RestoreError {
     }
 
     /// Converts a failure to read a file to its end.
-    pub(super) fn failed(path: &Path, failure: Failure) -> RestoreError {
+    pub(super) fn from_failure(path: &Path, failure: FileAccessError) -> RestoreError {
         match failure {
-            Failure::Cancelled => RestoreError::Stopped,
+            FileAccessError::Cancelled => RestoreError::Stopped,
             problem => RestoreError::NotChecked {
                 path: path.into(),
                 problem,
@@ -208,8 +214,10 @@ impl RestoreError {
         }
     }
 
-    pub(super) fn facts(path: &Path) -> impl FnOnce(FactsError) -> RestoreError {
+    pub(super) fn from_database_info_error(
+        path: &Path,
+    ) -> impl FnOnce(DatabaseInfoError) -> RestoreError {
         let path = path.to_path_buf();
-        move |error| RestoreError::damaged(&path, error)
+        move |error| RestoreError::corrupt(&path, error)
     }
 }

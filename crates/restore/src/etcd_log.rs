@@ -13,13 +13,13 @@ const CRITICAL: &str = " C | ";
 
 /// Tracks the last fatal error while a log is read line by line.
 #[derive(Debug, Default)]
-pub struct FailureCause(Option<String>);
+pub struct FailureCauseFinder(Option<String>);
 
-impl FailureCause {
+impl FailureCauseFinder {
     /// Returns the last fatal error in a log, unless etcd has served requests since.
     #[must_use]
     pub fn in_log(log: &str) -> Option<String> {
-        let mut cause = FailureCause::default();
+        let mut cause = FailureCauseFinder::default();
         log.lines().for_each(|line| cause.read(line));
         cause.finish()
     }
@@ -29,7 +29,7 @@ impl FailureCause {
         let line = line.split_once(" stderr F ").map_or(line, |(_, rest)| rest);
         if line.contains(SERVING) {
             self.0 = None;
-        } else if let Some(cause) = structured(line) {
+        } else if let Some(cause) = parse_fatal_json(line) {
             self.0 = Some(cause);
         } else if let Some((_, cause)) = line.split_once(CRITICAL) {
             self.0 = Some(cause.into());
@@ -48,7 +48,7 @@ impl FailureCause {
     }
 }
 
-fn structured(line: &str) -> Option<String> {
+fn parse_fatal_json(line: &str) -> Option<String> {
     let entry: Value = serde_json::from_str(line).ok()?;
     let field = |name| entry.get(name).and_then(Value::as_str);
     if !matches!(field("level")?, "fatal" | "panic") {
@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_cause_is_found_before_the_stack_trace() {
+    fn finds_cause_before_stack_trace() {
         let logged = r#"{"level":"panic","msg":"failed to recover v3 backend from snapshot","error":"snapshot file doesn't exist","stacktrace":"a\nb"}"#;
         let trace = "\n\ngoroutine 1 [running]:\nmain.main()\n\tmain.go:31 +0x28\n";
         for (log, cause) in [
@@ -82,7 +82,7 @@ mod tests {
             (format!("{logged}\n{SERVING}\n"), None),
             (r#"{"level":"warn","msg":"slow"}"#.into(), None),
         ] {
-            assert_eq!(FailureCause::in_log(&log).as_deref(), cause, "{log}");
+            assert_eq!(FailureCauseFinder::in_log(&log).as_deref(), cause, "{log}");
         }
     }
 }

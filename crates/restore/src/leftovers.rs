@@ -13,15 +13,16 @@ use std::path::{Path, PathBuf};
 pub(super) const MEMBER: &str = "member";
 pub(super) const MEMBER_NEW: &str = "member.new";
 /// The metadata file that a restore leaves in `member`. etcd ignores it.
-pub const RECORD: &str = "lifeboat-restore.json";
-const MAX_RECORD_BYTES: u64 = 1 << 20;
+pub const RESTORE_METADATA_FILE: &str = "lifeboat-restore.json";
+const MAX_METADATA_BYTES: u64 = 1 << 20;
 /// Entries that ext4, NFS servers, btrfs with snapper, ZFS and Gluster keep in the root of a
 /// volume. etcd ignores them (etcd-io/etcd: `identifyDataDirOrDie` in `server/etcdmain/etcd.go`).
-const OF_FILESYSTEM: [&str; 5] = ["lost+found", ".snapshot", ".snapshots", ".zfs", ".trashcan"];
+const FILESYSTEM_ENTRIES: [&str; 5] =
+    ["lost+found", ".snapshot", ".snapshots", ".zfs", ".trashcan"];
 
 /// Describes a restore, for the next backup and for administrators.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct RestoreRecord {
+pub(super) struct RestoreMetadata {
     pub(super) version: u32,
     /// A random identifier.
     pub(super) id: String,
@@ -33,11 +34,11 @@ pub(super) struct RestoreRecord {
     pub(super) had_wal_dir: bool,
     /// `None` while the restore is in progress.
     #[serde(default, flatten, skip_serializing_if = "Option::is_none")]
-    pub(super) done: Option<Done>,
+    pub(super) done: Option<CompletedRestore>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Done {
+pub(super) struct CompletedRestore {
     pub(super) restored_at: Timestamp,
     /// The snapshot's path. It is informational only, so it is converted lossily to UTF-8.
     pub(super) snapshot: String,
@@ -86,15 +87,19 @@ mod any_path {
 /// Returns the hex ID of the cluster that a restore created in `data_dir`, or `None` if the data
 /// did not come from a restore.
 #[must_use]
-pub fn restored_cluster(data_dir: &Path) -> Option<String> {
-    let json = read_small(&data_dir.join(MEMBER).join(RECORD), MAX_RECORD_BYTES).ok()?;
-    let record: RestoreRecord = serde_json::from_slice(&json).ok()?;
+pub fn restored_cluster_id(data_dir: &Path) -> Option<String> {
+    let json = read_small(
+        &data_dir.join(MEMBER).join(RESTORE_METADATA_FILE),
+        MAX_METADATA_BYTES,
+    )
+    .ok()?;
+    let record: RestoreMetadata = serde_json::from_slice(&json).ok()?;
     Some(record.done?.cluster_id)
 }
 
 /// Returns the temporary path of the segment in a separate WAL directory.
-pub(super) fn new_segment(wal_dir: &Path, id: &str) -> PathBuf {
-    wal_dir.join(format!("{}.{id}.new", WalWriter::FILE))
+pub(super) fn staged_segment_path(wal_dir: &Path, id: &str) -> PathBuf {
+    wal_dir.join(format!("{}.{id}.new", WalWriter::FILE_NAME))
 }
 
 /// Lists a directory, skipping the entries that belong to the filesystem.
@@ -102,7 +107,10 @@ pub(super) fn files_in(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(dir)? {
         let entry = entry?;
-        if !OF_FILESYSTEM.iter().any(|name| entry.file_name() == *name) {
+        if !FILESYSTEM_ENTRIES
+            .iter()
+            .any(|name| entry.file_name() == *name)
+        {
             found.push(entry.path());
         }
     }
@@ -110,19 +118,19 @@ pub(super) fn files_in(dir: &Path) -> io::Result<Vec<PathBuf>> {
 }
 
 /// The leftovers of an interrupted restore.
-pub(super) struct Unfinished {
+pub(super) struct UnfinishedRestore {
     /// `member.new`, or `member` if only the WAL is unpublished.
     dir: PathBuf,
     is_published: bool,
-    record: Option<RestoreRecord>,
+    record: Option<RestoreMetadata>,
 }
 
 /// Checks that the directories are empty except for the leftovers of an interrupted restore, which
 /// it returns. Changes nothing.
-pub(super) fn check(
+pub(super) fn check_empty(
     data_dir: &Path,
     wal_dir: Option<&Path>,
-) -> Result<Option<Unfinished>, RestoreError> {
+) -> Result<Option<UnfinishedRestore>, RestoreError> {
     let not_empty = |path: &Path, what| RestoreError::NotEmpty {
         path: path.into(),
         what,
@@ -137,7 +145,7 @@ pub(super) fn check(
             }
             for path in files {
                 // `member` and `member.new` cannot both exist, because one is renamed to the other.
-                match Unfinished::at(&path, data_dir) {
+                match UnfinishedRestore::detect(&path, data_dir) {
                     Some(unfinished) if left.is_none() => left = Some(unfinished),
                     _ => return Err(not_empty(data_dir, "is not empty")),
                 }
@@ -159,12 +167,12 @@ pub(super) fn check(
     Ok(left)
 }
 
-impl Unfinished {
+impl UnfinishedRestore {
     /// Recognizes `path` as the leftovers of an interrupted restore.
-    fn at(path: &Path, data_dir: &Path) -> Option<Unfinished> {
-        let record = read_small(&path.join(RECORD), MAX_RECORD_BYTES).ok();
-        let record = record.and_then(|json| serde_json::from_slice::<RestoreRecord>(&json).ok());
-        let unfinished = |is_published, record| Unfinished {
+    fn detect(path: &Path, data_dir: &Path) -> Option<UnfinishedRestore> {
+        let record = read_small(&path.join(RESTORE_METADATA_FILE), MAX_METADATA_BYTES).ok();
+        let record = record.and_then(|json| serde_json::from_slice::<RestoreMetadata>(&json).ok());
+        let unfinished = |is_published, record| UnfinishedRestore {
             dir: path.into(),
             is_published,
             record,
@@ -178,7 +186,10 @@ impl Unfinished {
                 None => entries
                     .all(|entry| {
                         entry.is_ok_and(|entry| {
-                            entry.file_name().to_string_lossy().starts_with(RECORD)
+                            entry
+                                .file_name()
+                                .to_string_lossy()
+                                .starts_with(RESTORE_METADATA_FILE)
                         })
                     })
                     .then(|| unfinished(false, None)),
@@ -186,7 +197,9 @@ impl Unfinished {
         }
         let record = record.filter(|_| path == data_dir.join(MEMBER))?;
         let wal_dir = record.wal_dir.as_ref()?;
-        let is_unpublished = new_segment(wal_dir, &record.id).symlink_metadata().is_ok();
+        let is_unpublished = staged_segment_path(wal_dir, &record.id)
+            .symlink_metadata()
+            .is_ok();
         is_unpublished.then(|| unfinished(true, Some(record)))
     }
 
@@ -199,8 +212,8 @@ impl Unfinished {
             return false;
         }
         let own = [
-            new_segment(wal_dir, &record.id),
-            wal_dir.join(WalWriter::FILE),
+            staged_segment_path(wal_dir, &record.id),
+            wal_dir.join(WalWriter::FILE_NAME),
         ];
         files_in(wal_dir).is_ok_and(|files| {
             files.iter().all(|file| {
@@ -237,15 +250,15 @@ impl Unfinished {
                 vec![wal_dir.to_path_buf()]
             };
             for path in removed {
-                durable_file::remove_dir(&path).map_err(failed(&path))?;
+                durable_file::remove_recursive(&path).map_err(failed(&path))?;
             }
         }
         for entry in std::fs::read_dir(&dir).map_err(failed(&dir))? {
             let path = entry.map_err(failed(&dir))?.path();
-            if path != dir.join(RECORD) {
-                durable_file::remove_dir(&path).map_err(failed(&path))?;
+            if path != dir.join(RESTORE_METADATA_FILE) {
+                durable_file::remove_recursive(&path).map_err(failed(&path))?;
             }
         }
-        durable_file::remove_dir(&dir).map_err(failed(&dir))
+        durable_file::remove_recursive(&dir).map_err(failed(&dir))
     }
 }

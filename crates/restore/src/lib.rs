@@ -41,34 +41,37 @@ mod wal_files;
 mod wal_replay;
 mod write_snapshot;
 
-pub use etcd_file::keyspace::ChangeType;
+pub use etcd_file::keyspace::KeyDifferenceKind;
 pub use etcd_file::membership::StoredMember;
 
-pub use data_dir::{Restored, restore};
+pub use data_dir::{RestoreOutcome, restore};
 
 pub use data_dir_lock::is_locked;
 
-pub use diff::compare::{ChangedKey, Difference, KeyRecord, LogPart, Side};
-pub use diff::report::{Summary, Totals, WriteError, kind_of, write_json};
+pub use diff::compare::{ChangedKey, DiffSide, KeyRecord, KeyspaceDiff, WalReplaySummary};
+pub use diff::report::{DiffSummary, DiffTotals, DiffWriteError, display_kind, write_diff_json};
 pub use error::RestoreError;
-pub use leftovers::{RECORD, restored_cluster};
-pub use objects::{attachments_in, cluster_uid, value_in, values_in};
-pub use old_data_dir::OldMember;
-pub use options::{Backups, MemberFiles, RecoveryOptions};
-pub use place_database::Placing;
-pub use plan::{Accepted, Plan, plan};
-pub use point_in_time::describe::in_both_zones;
-pub use point_in_time::find::{find_point, reach};
-pub use point_in_time::recovery_window::Span;
-pub use point_in_time::roll_forward::caveats;
-pub use random::random_id;
-pub use refusal::Refusal;
-pub use restore_point::{FoundPoint, Lost, RestorePoint, Wanted};
+pub use leftovers::{RESTORE_METADATA_FILE, restored_cluster_id};
+pub use objects::{cluster_uid, read_stored_value, read_stored_values, read_volume_attachments};
+pub use old_data_dir::StoppedMember;
+pub use options::{BackupSelection, MemberFiles, RecoveryOptions};
+pub use place_database::CopyMethod;
+pub use plan::{RestorePlan, SourceCheckOptions, plan_restore};
+pub use point_in_time::describe::format_utc_and_local;
+pub use point_in_time::find::{resolve_recovery_point, restorable_ranges};
+pub use point_in_time::recovery_window::RestorableRange;
+pub use point_in_time::roll_forward::point_in_time_caveats;
+pub use random::random_restore_id;
+pub use refusal::RestoreRefusal;
+pub use restore_point::{LostChanges, RecoveryTarget, ResolvedRecoveryPoint, RestorePoint};
 pub use select_snapshot::{
-    ChoiceError, Chosen, LATEST, Latest, QUESTION, choose, described, latest, one_before,
+    INCARNATION_PROMPT, LATEST, LatestBackup, SelectSnapshotError, SelectedSnapshot,
+    describe_backup, find_latest_backup, previous_verified_backup, resolve_snapshot,
 };
-pub use settings::{Identity, RestoreSettings, Witnesses};
-pub use source::Source;
-pub use surviving_member::{EtcdBinary, Survived, Survivor};
-pub use verify::Proof;
-pub use write_snapshot::{RaisedSnapshot, TemporarySnapshot, raise_snapshot, temporary_snapshot};
+pub use settings::{ClusterIdSeed, RestoreSettings, RevisionSources};
+pub use source::RestoreSource;
+pub use surviving_member::{EtcdBinaryProvider, ReplayedDatabase, SurvivingMember};
+pub use verify::VerificationMethod;
+pub use write_snapshot::{
+    StandaloneSnapshot, TemporarySnapshot, temporary_snapshot, write_standalone_snapshot,
+};

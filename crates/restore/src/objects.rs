@@ -1,12 +1,14 @@
 //! Reads individual objects from a backup or a stopped member's database. Unreadable data is
 //! skipped, because integrity is verified elsewhere.
 
-use super::source::Source;
+use super::source::RestoreSource;
 use crate::data_dir_lock::DB_FILE;
-use disk::regular_file::LocalFile;
+use disk::regular_file::RegularFile;
 use etcd_file::ReadAt;
 use etcd_file::keyspace::{KeyspaceError, newest_values, values_at};
-use kubernetes_objects::{VolumeAttachment, cluster_namespace_keys, uid_of, volume_attachments};
+use kubernetes_objects::{
+    VolumeAttachment, cluster_namespace_keys, object_uid, volume_attachments,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
@@ -16,7 +18,10 @@ const MAX_OBJECT_BYTES: u64 = 2 << 20;
 /// Returns the newest values of `keys`. Each key is looked up at its given revision; keys that are
 /// not found there require a full scan.
 #[must_use]
-pub fn values_in(path: &Path, keys: &BTreeMap<Vec<u8>, i64>) -> BTreeMap<Vec<u8>, Vec<u8>> {
+pub fn read_stored_values(
+    path: &Path,
+    keys: &BTreeMap<Vec<u8>, i64>,
+) -> BTreeMap<Vec<u8>, Vec<u8>> {
     let found = read(path, &|database| {
         let mut found = values_at(database, keys, MAX_OBJECT_BYTES)?;
         // A key's newest change may exist only in the WAL.
@@ -31,7 +36,7 @@ pub fn values_in(path: &Path, keys: &BTreeMap<Vec<u8>, i64>) -> BTreeMap<Vec<u8>
 }
 
 #[must_use]
-pub fn attachments_in(path: &Path) -> Vec<VolumeAttachment> {
+pub fn read_volume_attachments(path: &Path) -> Vec<VolumeAttachment> {
     read(path, &|database| volume_attachments(database)).unwrap_or_default()
 }
 
@@ -39,19 +44,19 @@ pub fn attachments_in(path: &Path) -> Vec<VolumeAttachment> {
 fn read<T>(path: &Path, read: &dyn Fn(&dyn ReadAt) -> Result<T, KeyspaceError>) -> Option<T> {
     let db = path.join(DB_FILE);
     match db.symlink_metadata() {
-        Ok(_) => read(&LocalFile::open(&db).ok()?).ok(),
-        Err(_) => read(&Source::open(path).ok()?.data()).ok(),
+        Ok(_) => read(&RegularFile::open(&db).ok()?).ok(),
+        Err(_) => read(&RestoreSource::open(path).ok()?.data()).ok(),
     }
 }
 
 /// Returns the newest value of `key`.
 #[must_use]
-pub fn value_in(path: &Path, key: &str) -> Option<Vec<u8>> {
-    newest_of(path, &[key])
+pub fn read_stored_value(path: &Path, key: &str) -> Option<Vec<u8>> {
+    read_first_existing(path, &[key])
 }
 
 /// Returns the newest value of the first of `keys` that exists.
-fn newest_of(path: &Path, keys: &[&str]) -> Option<Vec<u8>> {
+fn read_first_existing(path: &Path, keys: &[&str]) -> Option<Vec<u8>> {
     let wanted = keys.iter().map(|key| key.as_bytes().to_vec()).collect();
     let mut found = read(path, &|database| {
         newest_values(database, &wanted, MAX_OBJECT_BYTES)
@@ -63,5 +68,8 @@ fn newest_of(path: &Path, keys: &[&str]) -> Option<Vec<u8>> {
 #[must_use]
 pub fn cluster_uid(backup: &Path) -> Option<String> {
     let keys = cluster_namespace_keys();
-    uid_of(&newest_of(backup, &keys.each_ref().map(String::as_str))?)
+    object_uid(&read_first_existing(
+        backup,
+        &keys.each_ref().map(String::as_str),
+    )?)
 }

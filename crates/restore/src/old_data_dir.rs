@@ -2,18 +2,18 @@
 
 use super::error::RestoreError;
 use crate::data_dir_lock::{DB_FILE, SNAP_DIR, is_locked};
-use crate::database_facts::read_facts;
-use crate::new_cluster::revision_bump::Evidence;
-use crate::wal_files::{LogFiles, LogSummary, WAL_DIR};
-use disk::regular_file::LocalFile;
-use etcd_file::new_cluster::Facts;
+use crate::database_facts::read_database_info;
+use crate::new_cluster::revision_bump::RevisionEvidence;
+use crate::wal_files::{WAL_DIR, WalSegmentFiles, WalSummary};
+use disk::regular_file::RegularFile;
+use etcd_file::new_cluster::DatabaseInfo;
 use jiff::Timestamp;
 use std::path::{Path, PathBuf};
 
 /// The state of a stopped member, read from its data directory.
 #[derive(Debug, Clone)]
-pub struct OldMember {
-    pub facts: Facts,
+pub struct StoppedMember {
+    pub facts: DatabaseInfo,
     /// The database file that `facts` was read from.
     pub database: PathBuf,
     /// The member ID in the WAL.
@@ -31,7 +31,7 @@ pub struct OldMember {
     pub written_at: Option<Timestamp>,
 }
 
-impl OldMember {
+impl StoppedMember {
     /// Reads a data directory and its WAL, which is in `wal_dir` if given. Fails if etcd is
     /// running.
     pub fn read(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Self, RestoreError> {
@@ -50,19 +50,19 @@ impl OldMember {
         data_dir: &Path,
         wal_dir: Option<&Path>,
     ) -> Result<(Self, Option<RestoreError>), RestoreError> {
-        let wal_dir = wal_dir_of(data_dir, wal_dir);
-        let (mut summary, mut modified) = (LogSummary::default(), None);
-        let read = LogFiles::open(&wal_dir).and_then(|log| {
+        let wal_dir = resolve_wal_dir(data_dir, wal_dir);
+        let (mut summary, mut modified) = (WalSummary::default(), None);
+        let read = WalSegmentFiles::open(&wal_dir).and_then(|log| {
             modified = log.modified;
             let read = log.summarize(&mut summary);
-            read.map_err(|error| RestoreError::damaged(&wal_dir, error))
+            read.map_err(|error| RestoreError::corrupt(&wal_dir, error))
         });
         let (database, facts) = newest_database(data_dir, &summary)?;
         let entries = summary
             .last_index
             .saturating_sub(facts.consistent_index.unwrap_or_default());
         let entries = i64::try_from(entries).unwrap_or(i64::MAX);
-        let old = OldMember {
+        let old = StoppedMember {
             revision: facts.current_revision.saturating_add(entries),
             facts,
             database,
@@ -83,19 +83,22 @@ impl OldMember {
     }
 }
 
-pub(super) fn wal_dir_of(data_dir: &Path, wal_dir: Option<&Path>) -> PathBuf {
+pub(super) fn resolve_wal_dir(data_dir: &Path, wal_dir: Option<&Path>) -> PathBuf {
     wal_dir.map_or_else(|| data_dir.join(WAL_DIR), Path::to_path_buf)
 }
 
 /// Opens the member's newest database. After a crash, that can be one received from the leader but
 /// not yet moved into place (etcd-io/etcd: `server/storage/backend.go`).
-fn newest_database(data_dir: &Path, log: &LogSummary) -> Result<(PathBuf, Facts), RestoreError> {
+fn newest_database(
+    data_dir: &Path,
+    log: &WalSummary,
+) -> Result<(PathBuf, DatabaseInfo), RestoreError> {
     let open = |path: PathBuf| {
-        let file = LocalFile::open(&path)?;
+        let file = RegularFile::open(&path)?;
         if file.size_bytes() == 0 {
-            return Err(RestoreError::damaged(&path, "the file is empty"));
+            return Err(RestoreError::corrupt(&path, "the file is empty"));
         }
-        read_facts(&file, &path).map(|facts| (path, facts))
+        read_database_info(&file, &path).map(|facts| (path, facts))
     };
     let own = open(data_dir.join(DB_FILE))?;
     let newer = log
@@ -106,9 +109,12 @@ fn newest_database(data_dir: &Path, log: &LogSummary) -> Result<(PathBuf, Facts)
 }
 
 /// Returns the highest revision that the replaced data directory may have reached.
-pub(super) fn evidence(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Evidence, RestoreError> {
-    let old = OldMember::read(data_dir, wal_dir)?;
-    Ok(Evidence {
+pub(super) fn revision_evidence(
+    data_dir: &Path,
+    wal_dir: Option<&Path>,
+) -> Result<RevisionEvidence, RestoreError> {
+    let old = StoppedMember::read(data_dir, wal_dir)?;
+    Ok(RevisionEvidence {
         from: format!("data directory {}", data_dir.display()),
         revision: old.revision,
         at: old.written_at,

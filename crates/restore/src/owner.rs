@@ -7,18 +7,18 @@ use std::path::{Path, PathBuf};
 use text::shell::ShellCommand;
 
 /// The maximum number of sibling directories to inspect.
-const MAX_NEIGHBOURS: usize = 1000;
+const MAX_SIBLINGS: usize = 1000;
 
 /// Returns a `chown` hint for a root-owned data directory, for use when etcd's user is unknown.
 /// Returns `None` if another user owns the directory.
-pub(super) fn to_change(data_dir: &Path, wal_dir: Option<&Path>) -> Option<String> {
+pub(super) fn ownership_hint(data_dir: &Path, wal_dir: Option<&Path>) -> Option<String> {
     let own = data_dir.symlink_metadata().ok()?;
     if own.uid() != 0 {
         return None;
     }
     let dirs = [data_dir].into_iter().chain(wal_dir).map(Path::display);
     let chown = |owner: &str| ShellCommand::new("chown -R").arg(owner).args(dirs);
-    Some(match of_neighbour(data_dir) {
+    Some(match find_non_root_neighbor(data_dir) {
         Some((other, owner)) => {
             let (user, group) = (owner.uid(), owner.gid());
             format!(
@@ -36,11 +36,11 @@ pub(super) fn to_change(data_dir: &Path, wal_dir: Option<&Path>) -> Option<Strin
 }
 
 /// Finds a sibling data directory, or else the parent directory, that root does not own.
-fn of_neighbour(data_dir: &Path) -> Option<(PathBuf, Metadata)> {
+fn find_non_root_neighbor(data_dir: &Path) -> Option<(PathBuf, Metadata)> {
     let above = data_dir.parent()?;
     let neighbours = files_in(above).unwrap_or_default().into_iter();
     let old = neighbours
-        .take(MAX_NEIGHBOURS)
+        .take(MAX_SIBLINGS)
         .filter(|path| path != data_dir && path.join(MEMBER).is_dir());
     old.chain([above.to_path_buf()]).find_map(|path| {
         let owner = path.symlink_metadata().ok()?;

@@ -5,12 +5,12 @@
 //! takes about a tenth of the restore time.
 
 use super::error::RestoreError;
-use super::source::Source;
+use super::source::RestoreSource;
 use disk::durable_file;
-use disk::progress::Monitor;
-use disk::regular_file::LocalFile;
+use disk::progress::ProgressMonitor;
+use disk::regular_file::RegularFile;
 use etcd_file::ReadAt;
-use etcd_file::bolt::{Bolt, unused_blocks};
+use etcd_file::bolt::{BoltFile, unused_blocks};
 use repository::directory::block_hashes;
 use rustix::fs::SeekFrom;
 use rustix::io::Errno;
@@ -23,41 +23,41 @@ use std::path::Path;
 /// The method used to create the destination file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Placing {
+pub enum CopyMethod {
     /// A reflink, which shares blocks with the snapshot until either file is written.
     Clone,
     Copy,
 }
 
-pub(super) struct Placed {
+pub(super) struct DatabaseCopy {
     pub(super) file: File,
-    pub(super) placing: Placing,
+    pub(super) placing: CopyMethod,
     /// The byte ranges that were not copied because they contain only free pages.
     unused: Vec<Range<u64>>,
 }
 
 /// A view of the copy that reads the skipped ranges from the source.
-pub(super) struct Copied<'s> {
-    source: &'s Source,
-    pub(super) file: LocalFile,
+pub(super) struct DatabaseCopyReader<'s> {
+    source: &'s RestoreSource,
+    pub(super) file: RegularFile,
     unused: Vec<Range<u64>>,
 }
 
-impl Placed {
-    pub(super) fn read<'s>(
+impl DatabaseCopy {
+    pub(super) fn open_reader<'s>(
         &self,
-        source: &'s Source,
+        source: &'s RestoreSource,
         path: &Path,
-    ) -> Result<Copied<'s>, RestoreError> {
-        Ok(Copied {
+    ) -> Result<DatabaseCopyReader<'s>, RestoreError> {
+        Ok(DatabaseCopyReader {
             source,
-            file: LocalFile::open(path)?,
+            file: RegularFile::open(path)?,
             unused: self.unused.clone(),
         })
     }
 }
 
-impl ReadAt for Copied<'_> {
+impl ReadAt for DatabaseCopyReader<'_> {
     fn read_exact_at(&self, mut buf: &mut [u8], mut offset: u64) -> io::Result<()> {
         while !buf.is_empty() {
             let next = self.unused.partition_point(|unused| unused.end <= offset);
@@ -83,33 +83,33 @@ impl ReadAt for Copied<'_> {
 
 /// Creates `path` with the contents of `source`, including the SHA-256 trailer. Uses a reflink if
 /// the filesystem supports it.
-pub(super) fn place(
-    source: &Source,
+pub(super) fn clone_or_copy(
+    source: &RestoreSource,
     path: &Path,
-    monitor: &dyn Monitor,
-) -> Result<Placed, RestoreError> {
+    monitor: &dyn ProgressMonitor,
+) -> Result<DatabaseCopy, RestoreError> {
     let file = durable_file::create(path).map_err(RestoreError::io("create", path))?;
-    if durable_file::clone_from(&file, &source.file).map_err(RestoreError::io("clone to", path))? {
-        return Ok(Placed {
+    if durable_file::try_reflink(&file, &source.file).map_err(RestoreError::io("clone to", path))? {
+        return Ok(DatabaseCopy {
             file,
-            placing: Placing::Clone,
+            placing: CopyMethod::Clone,
             unused: Vec::new(),
         });
     }
-    let unused = unused(source);
+    let unused = find_unused_ranges(source);
     copy(source, &file, &unused, path, monitor)?;
-    Ok(Placed {
+    Ok(DatabaseCopy {
         file,
-        placing: Placing::Copy,
+        placing: CopyMethod::Copy,
         unused,
     })
 }
 
 /// Returns the ranges that can be skipped. A corrupt database has none, which leaves it to
 /// verification to report the corruption.
-fn unused(source: &Source) -> Vec<Range<u64>> {
+fn find_unused_ranges(source: &RestoreSource) -> Vec<Range<u64>> {
     let data = source.data();
-    let found = Bolt::open(&data)
+    let found = BoltFile::open(&data)
         .ok()
         .map(|bolt| unused_blocks(&bolt, block_hashes::BLOCK_BYTES as u64));
     found.and_then(Result::ok).unwrap_or_default()
@@ -117,13 +117,13 @@ fn unused(source: &Source) -> Vec<Range<u64>> {
 
 /// Copies everything except holes and `unused` ranges, syncing after each chunk.
 fn copy(
-    source: &Source,
+    source: &RestoreSource,
     file: &File,
     unused: &[Range<u64>],
     path: &Path,
-    monitor: &dyn Monitor,
+    monitor: &dyn ProgressMonitor,
 ) -> Result<(), RestoreError> {
-    const PIECE_BYTES: u64 = 64 << 20;
+    const CHUNK_BYTES: u64 = 64 << 20;
     let failed = || RestoreError::io("write", path);
     let total_bytes = source.file.size_bytes();
     monitor.step("copy", total_bytes);
@@ -154,7 +154,7 @@ fn copy(
         };
         let end = hole
             .min(used_end)
-            .min(start.saturating_add(PIECE_BYTES))
+            .min(start.saturating_add(CHUNK_BYTES))
             .max(start);
         if start < end {
             durable_file::copy_range(file, &source.file, start, end).map_err(failed())?;

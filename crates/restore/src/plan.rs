@@ -1,38 +1,38 @@
 //! Plans a restore without changing anything on disk.
 
 use super::error::RestoreError;
-use super::refusal::Refusal;
-use super::settings::{Identity, RestoreSettings};
-use super::source::Source;
-use crate::database_facts::read_facts;
+use super::refusal::RestoreRefusal;
+use super::settings::{ClusterIdSeed, RestoreSettings};
+use super::source::RestoreSource;
+use crate::database_facts::read_database_info;
 use crate::leftovers;
-use crate::new_cluster::revision_bump::{Bump, Target};
+use crate::new_cluster::revision_bump::{BumpTarget, RevisionBump};
 use crate::new_cluster::token::RestoreId;
 use crate::point_in_time::member_agreement::digest_of_changes;
-use crate::revision_floor::target;
-use crate::verify::{Proof, prove};
-use disk::progress::Monitor;
+use crate::revision_floor::choose_bump_target;
+use crate::verify::{VerificationMethod, verify_against_source};
+use disk::progress::ProgressMonitor;
 use disk::scratch_file;
 use etcd_file::membership::{MemberIdentity, cluster_id};
-use etcd_file::new_cluster::Facts;
+use etcd_file::new_cluster::DatabaseInfo;
 use etcd_file::snapshot_file::sha256;
 use jiff::Timestamp;
 use platform::etcd_version::EtcdVersion;
-use repository::directory::Space;
+use repository::directory::FilesystemSpace;
 use std::net::ToSocketAddrs;
 use std::ops::ControlFlow;
 use std::path::Path;
 use text::shell::ShellCommand;
 
 /// Space for everything but the database: WAL, Raft snapshot, restore metadata and directories.
-const OTHER_BYTES: u64 = 4 << 20;
+const OVERHEAD_BYTES: u64 = 4 << 20;
 
 /// A validated description of a restore that has not started yet.
-pub struct Plan {
-    pub(super) source: Source,
+pub struct RestorePlan {
+    pub(super) source: RestoreSource,
     /// The requested settings, with absolute paths.
     pub settings: RestoreSettings,
-    pub facts: Facts,
+    pub facts: DatabaseInfo,
     /// The members, sorted by ID.
     pub members: Vec<MemberIdentity>,
     pub member_id: u64,
@@ -42,7 +42,7 @@ pub struct Plan {
     /// The ID to pass when restoring the other members. `None` if a token was given.
     pub restore_id: Option<RestoreId>,
     /// The bumped revision, or `None` without a revision bump.
-    pub target: Option<Target>,
+    pub target: Option<BumpTarget>,
     /// The etcd version that the data directory is built for.
     pub etcd_version: EtcdVersion,
     /// An upper bound on the size of the data directory.
@@ -53,35 +53,35 @@ pub struct Plan {
 
 /// Options that control which sources a restore accepts.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Accepted {
+pub struct SourceCheckOptions {
     /// The etcd version that will be started. `None` means the version that wrote the data.
     pub etcd_version: Option<EtcdVersion>,
     pub skip_hash_check: bool,
     pub allow_corrupt_alarm: bool,
 }
 
-impl Accepted {
+impl SourceCheckOptions {
     /// Disables the hash check, because a member's database has no SHA-256 trailer.
     pub(super) fn without_hash(self) -> Self {
-        Accepted {
+        SourceCheckOptions {
             skip_hash_check: true,
             ..self
         }
     }
 
     /// Runs the checks that read only a few pages. Also returns the etcd version that will start.
-    fn check(self, source: &Source) -> Result<(Facts, EtcdVersion), RestoreError> {
+    fn check(self, source: &RestoreSource) -> Result<(DatabaseInfo, EtcdVersion), RestoreError> {
         let path = source.path.clone();
         if source.trailer.is_none() && !self.skip_hash_check {
             return Err(RestoreError::NoTrailer { path });
         }
         let facts = source.facts()?;
-        let data_version = EtcdVersion::of_data(
+        let data_version = EtcdVersion::minimum_for_data(
             facts.storage_version.as_deref(),
             facts.cluster_version.as_deref(),
         )?;
-        let etcd_version = data_version.for_data(self.etcd_version)?;
-        match Refusal::corrupt_alarm(&facts).filter(|_| !self.allow_corrupt_alarm) {
+        let etcd_version = data_version.resolve_target(self.etcd_version)?;
+        match RestoreRefusal::corrupt_alarm(&facts).filter(|_| !self.allow_corrupt_alarm) {
             Some(refusal) => Err(RestoreError::Refused { path, refusal }),
             None => Ok((facts, etcd_version)),
         }
@@ -90,25 +90,29 @@ impl Accepted {
     /// Runs every check that a cluster restore applies to its source.
     pub(super) fn verify(
         self,
-        source: &Source,
-        monitor: &dyn Monitor,
-    ) -> Result<Facts, RestoreError> {
-        self.prove(source, monitor)?;
+        source: &RestoreSource,
+        monitor: &dyn ProgressMonitor,
+    ) -> Result<DatabaseInfo, RestoreError> {
+        self.verify_integrity(source, monitor)?;
         let (facts, _) = self.check(source)?;
         let path = source.path.clone();
-        match Refusal::downgrade(&facts) {
+        match RestoreRefusal::downgrade(&facts) {
             Some(refusal) => Err(RestoreError::Refused { path, refusal }),
             None => Ok(facts),
         }
     }
 
-    fn prove(self, source: &Source, monitor: &dyn Monitor) -> Result<Proof, RestoreError> {
+    fn verify_integrity(
+        self,
+        source: &RestoreSource,
+        monitor: &dyn ProgressMonitor,
+    ) -> Result<VerificationMethod, RestoreError> {
         let skip = self.skip_hash_check;
-        prove(source, &source.file, skip, &scratch_file::dir(), monitor)
+        verify_against_source(source, &source.file, skip, &scratch_file::dir(), monitor)
     }
 
-    fn of(settings: &RestoreSettings) -> Self {
-        Accepted {
+    fn from_settings(settings: &RestoreSettings) -> Self {
+        SourceCheckOptions {
             etcd_version: settings.etcd_version,
             skip_hash_check: settings.skip_hash_check,
             allow_corrupt_alarm: settings.allow_corrupt_alarm,
@@ -116,14 +120,17 @@ impl Accepted {
     }
 }
 
-impl Plan {
+impl RestorePlan {
     /// Verifies the source in place. The restore itself verifies its copy instead.
-    pub fn prove_source(&self, monitor: &dyn Monitor) -> Result<Proof, RestoreError> {
-        Accepted::of(&self.settings).prove(&self.source, monitor)
+    pub fn verify_source(
+        &self,
+        monitor: &dyn ProgressMonitor,
+    ) -> Result<VerificationMethod, RestoreError> {
+        SourceCheckOptions::from_settings(&self.settings).verify_integrity(&self.source, monitor)
     }
 
     #[must_use]
-    pub fn source(&self) -> &Source {
+    pub fn source(&self) -> &RestoreSource {
         &self.source
     }
 
@@ -138,28 +145,28 @@ impl Plan {
 }
 
 /// Plans a restore. Reads only as much of the snapshot as necessary, and does not verify it.
-pub fn plan(
+pub fn plan_restore(
     settings: &RestoreSettings,
     advertised: &[String],
     now: Timestamp,
-) -> Result<Plan, RestoreError> {
+) -> Result<RestorePlan, RestoreError> {
     let settings = settings.resolved()?;
     settings
         .cluster
         .check(&settings.name, advertised, &same_addresses)?;
-    if let (Identity::Restore { is_given: true, .. }, Bump::Auto) =
+    if let (ClusterIdSeed::Restore { is_given: true, .. }, RevisionBump::Auto) =
         (&settings.identity, settings.bump)
     {
         return Err(RestoreError::AutoWithId);
     }
-    let mut source = Source::open(&settings.source)?;
+    let mut source = RestoreSource::open(&settings.source)?;
     source.point.clone_from(&settings.point);
-    leftovers::check(&settings.data_dir, settings.wal_dir.as_deref())?;
-    let (facts, etcd_version) = Accepted::of(&settings).check(&source)?;
-    let mut target = target(settings.bump, &facts, &settings.witnesses, now)?;
+    leftovers::check_empty(&settings.data_dir, settings.wal_dir.as_deref())?;
+    let (facts, etcd_version) = SourceCheckOptions::from_settings(&settings).check(&source)?;
+    let mut target = choose_bump_target(settings.bump, &facts, &settings.witnesses, now)?;
     // A user-supplied token does not cover the revision, so members with different revisions could
     // form a cluster.
-    if let (Identity::Token(_), Bump::Auto, Some(target)) =
+    if let (ClusterIdSeed::Token(_), RevisionBump::Auto, Some(target)) =
         (&settings.identity, settings.bump, &mut target)
         && settings.cluster.members().len() > 1
     {
@@ -170,7 +177,7 @@ pub fn plan(
             ShellCommand::fragment().option("--bump-to-revision", target.revision)
         ));
     }
-    let (token, restore_id) = token(
+    let (token, restore_id) = derive_token(
         &settings,
         &source,
         target.as_ref().map(|target| target.revision),
@@ -183,7 +190,7 @@ pub fn plan(
         .collect();
     members.sort_by_key(|member| member.id);
     let own = members.iter().find(|member| member.name == settings.name);
-    let needed_bytes = source.data_bytes.saturating_add(OTHER_BYTES);
+    let needed_bytes = source.data_bytes.saturating_add(OVERHEAD_BYTES);
     let free_bytes = free_bytes(&settings.data_dir)?;
     if free_bytes < needed_bytes {
         return Err(RestoreError::InsufficientSpace {
@@ -192,7 +199,7 @@ pub fn plan(
             needed_bytes,
         });
     }
-    Ok(Plan {
+    Ok(RestorePlan {
         member_id: own.map_or(0, |own| own.id),
         cluster_id: cluster_id(&members),
         members,
@@ -208,14 +215,14 @@ pub fn plan(
     })
 }
 
-fn token(
+fn derive_token(
     settings: &RestoreSettings,
-    source: &Source,
+    source: &RestoreSource,
     revision: Option<i64>,
 ) -> Result<(String, Option<RestoreId>), RestoreError> {
     let (id, is_given) = match &settings.identity {
-        Identity::Token(token) => return Ok((token.clone(), None)),
-        Identity::Restore { id, is_given } => (id, *is_given),
+        ClusterIdSeed::Token(token) => return Ok((token.clone(), None)),
+        ClusterIdSeed::Restore { id, is_given } => (id, *is_given),
     };
     // An unchecked trailer may be the hash of different data.
     let sha256 = match source.trailer.filter(|_| !settings.skip_hash_check) {
@@ -223,12 +230,12 @@ fn token(
         None => sha256(&source.file, source.data_bytes, &mut |_| {
             ControlFlow::Continue(())
         })
-        .map_err(|failure| RestoreError::failed(&source.path, failure))?,
+        .map_err(|failure| RestoreError::from_failure(&source.path, failure))?,
     };
     // Members with different recovery points or change logs must not form a cluster.
     let changes = match &source.point {
         Some(point) if settings.cluster.members().len() > 1 => {
-            let facts = read_facts(&source.data(), &source.path)?;
+            let facts = read_database_info(&source.data(), &source.path)?;
             let is_later = point.revision > facts.current_revision;
             let digest = is_later.then(|| digest_of_changes(point, facts.current_revision));
             digest.transpose()?
@@ -236,13 +243,13 @@ fn token(
         _ => None,
     };
     let data = source.identity_at(&sha256, changes);
-    if is_given && id.is_for_other(&data, revision) {
+    if is_given && id.conflicts_with(&data, revision) {
         let path = source.path.clone();
         return Err(RestoreError::NotAsOnFirstNode { path });
     }
     let id = match is_given {
         true => id.clone(),
-        false => id.made_for(&data, revision),
+        false => id.bound_to(&data, revision),
     };
     Ok((id.token(&data, revision), Some(id)))
 }
@@ -253,7 +260,7 @@ pub(super) fn free_bytes(dir: &Path) -> Result<u64, RestoreError> {
         .ancestors()
         .find(|path| path.is_dir())
         .unwrap_or(Path::new("."));
-    let space = Space::at(existing).map_err(|error| {
+    let space = FilesystemSpace::measure(existing).map_err(|error| {
         RestoreError::io("check the free space in", existing)(std::io::Error::other(error))
     })?;
     Ok(space.free_bytes)

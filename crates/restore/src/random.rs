@@ -4,6 +4,6 @@ use crate::new_cluster::token::RestoreId;
 use disk::random::random_bytes;
 use std::io;
 
-pub fn random_id() -> io::Result<RestoreId> {
-    random_bytes().map(RestoreId::of_random)
+pub fn random_restore_id() -> io::Result<RestoreId> {
+    random_bytes().map(RestoreId::from_random)
 }

@@ -7,17 +7,19 @@ use text::shell::ShellCommand;
 
 /// The time or revision that the user asked to restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Wanted {
+pub enum RecoveryTarget {
     Time(Timestamp),
     Revision(i64),
 }
 
-impl Wanted {
+impl RecoveryTarget {
     /// Returns the equivalent flag of the `restore` command.
     pub fn flag(self) -> ShellCommand {
         match self {
-            Wanted::Time(time) => ShellCommand::fragment().option("--at", format!("{time:.0}")),
-            Wanted::Revision(revision) => {
+            RecoveryTarget::Time(time) => {
+                ShellCommand::fragment().option("--at", format!("{time:.0}"))
+            }
+            RecoveryTarget::Revision(revision) => {
                 ShellCommand::fragment().option("--at-revision", revision)
             }
         }
@@ -38,7 +40,7 @@ pub struct RestorePoint {
 
 /// A recovery target resolved to a backup and a revision.
 #[derive(Debug, Clone)]
-pub struct FoundPoint {
+pub struct ResolvedRecoveryPoint {
     pub backup: PathBuf,
     /// `None` if the backup is already at `revision`.
     pub point: Option<RestorePoint>,
@@ -48,7 +50,7 @@ pub struct FoundPoint {
     /// Whether the backup is newer, and has the revision in its uncompacted history.
     pub is_in_history: bool,
     /// The logged changes after `revision`.
-    pub lost: Option<Lost>,
+    pub lost: Option<LostChanges>,
     /// The incarnation of the recovery point, unless it is the current one.
     pub life: Option<IncarnationSpan>,
     /// Another incarnation that had different data at `revision` and cannot be restored to it.
@@ -57,7 +59,7 @@ pub struct FoundPoint {
 
 /// The changes after a recovery point, which a restore discards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Lost {
+pub struct LostChanges {
     /// Number of transactions.
     pub changes: i64,
     /// When the newest change was recorded.

@@ -2,38 +2,40 @@
 
 use super::error::RestoreError;
 use super::old_data_dir;
-use super::settings::Witnesses;
+use super::settings::RevisionSources;
 use crate::new_cluster::revision_bump;
-use crate::new_cluster::revision_bump::{Bump, Evidence, Target};
-use etcd_file::new_cluster::Facts;
+use crate::new_cluster::revision_bump::{BumpTarget, RevisionBump, RevisionEvidence};
+use etcd_file::new_cluster::DatabaseInfo;
 use jiff::Timestamp;
 use policy::metadata::Level;
 use repository::change_log::ChangeLog;
 use repository::directory::Repository;
 use std::path::Path;
 
-pub(super) fn target(
-    bump: Bump,
-    facts: &Facts,
-    witnesses: &Witnesses,
+pub(super) fn choose_bump_target(
+    bump: RevisionBump,
+    facts: &DatabaseInfo,
+    witnesses: &RevisionSources,
     now: Timestamp,
-) -> Result<Option<Target>, RestoreError> {
+) -> Result<Option<BumpTarget>, RestoreError> {
     let evidence = match bump {
-        Bump::Auto => of(witnesses)?,
+        RevisionBump::Auto => collect_evidence(witnesses)?,
         _ => Vec::new(),
     };
     let (last, current) = (facts.last_record, facts.current_revision);
-    Ok(revision_bump::target(bump, last, current, &evidence, now)?)
+    Ok(revision_bump::resolve_bump(
+        bump, last, current, &evidence, now,
+    )?)
 }
 
-fn of(witnesses: &Witnesses) -> Result<Vec<Evidence>, RestoreError> {
+fn collect_evidence(witnesses: &RevisionSources) -> Result<Vec<RevisionEvidence>, RestoreError> {
     let mut evidence = witnesses.known.clone();
     for repository in &witnesses.repositories {
-        evidence.extend(of_repository(repository)?);
-        evidence.extend(of_change_log(repository));
+        evidence.extend(repository_evidence(repository)?);
+        evidence.extend(change_log_evidence(repository));
     }
     if let Some(data_dir) = &witnesses.data_dir {
-        evidence.push(old_data_dir::evidence(
+        evidence.push(old_data_dir::revision_evidence(
             data_dir,
             witnesses.wal_dir.as_deref(),
         )?);
@@ -42,10 +44,10 @@ fn of(witnesses: &Witnesses) -> Result<Vec<Evidence>, RestoreError> {
 }
 
 /// Returns the last revision in the change log, which is often newer than every backup.
-fn of_change_log(root: &Path) -> Option<Evidence> {
-    let log = ChangeLog::of(&Repository::open(root).ok()?);
-    let newest = log.stored().ok()?.last()?.name;
-    Some(Evidence {
+fn change_log_evidence(root: &Path) -> Option<RevisionEvidence> {
+    let log = ChangeLog::for_repository(&Repository::open(root).ok()?);
+    let newest = log.list_segments().ok()?.last()?.name;
+    Some(RevisionEvidence {
         from: format!("the change log as of {}", newest.until),
         revision: newest.to.main(),
         at: Some(newest.until),
@@ -54,12 +56,12 @@ fn of_change_log(root: &Path) -> Option<Evidence> {
 
 /// Returns the revisions of all verified backups. Cluster IDs are ignored, because a restore
 /// changes them.
-fn of_repository(root: &Path) -> Result<Vec<Evidence>, RestoreError> {
+fn repository_evidence(root: &Path) -> Result<Vec<RevisionEvidence>, RestoreError> {
     let entries = Repository::open(root)?.entries()?;
-    let records = entries.iter().filter_map(|entry| entry.record());
+    let records = entries.iter().filter_map(|entry| entry.metadata());
     let proven = records.filter(|record| record.verified.contains(&Level::Content));
     let evidence = proven.flat_map(|record| {
-        let own = Evidence {
+        let own = RevisionEvidence {
             from: format!(
                 "the backup taken on {} at {}",
                 record.node, record.finished_at
@@ -67,7 +69,7 @@ fn of_repository(root: &Path) -> Result<Vec<Evidence>, RestoreError> {
             revision: record.snapshot.reached_revision(),
             at: Some(record.finished_at),
         };
-        let seen = record.seen_revision.map(|revision| Evidence {
+        let seen = record.seen_revision.map(|revision| RevisionEvidence {
             from: "another off-site backup".into(),
             revision,
             at: None,

@@ -1,11 +1,11 @@
 //! Resolves `latest`, a backup name or a path to a snapshot.
 
 use super::objects::cluster_uid;
-use policy::metadata::Record;
-use policy::retention::rules::Candidate;
+use policy::metadata::BackupMetadata;
+use policy::retention::rules::BackupCandidate;
 use policy::selection;
-use policy::selection::explained;
-use repository::directory::{Entry, Kind, Repository, RepositoryError};
+use policy::selection::explain_selection;
+use repository::directory::{EntryKind, Repository, RepositoryEntry, RepositoryError};
 use std::ffi::{OsStr, OsString};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,29 +15,30 @@ use text::escape::counted;
 pub const LATEST: &str = "latest";
 
 #[derive(Debug, Clone)]
-pub struct Chosen {
+pub struct SelectedSnapshot {
     /// A backup directory, or a file.
     pub path: PathBuf,
     /// The node's repository and the snapshot's, which show the revisions that clients have seen.
     pub repositories: Vec<PathBuf>,
     /// Set if the snapshot was selected with `latest`.
-    pub latest: Option<Latest>,
+    pub latest: Option<LatestBackup>,
 }
 
 #[derive(Debug, Clone)]
-pub struct Latest {
-    pub entry: Entry,
+pub struct LatestBackup {
+    pub entry: RepositoryEntry,
     /// An explanation of the choice, for the user.
     pub reason: String,
     /// The newest backups of other incarnations, which the user could also mean.
-    pub others: Vec<Entry>,
+    pub others: Vec<RepositoryEntry>,
 }
 
-impl Latest {
+impl LatestBackup {
     /// Returns the name and description of each candidate. Scripts get the first one.
     #[must_use]
     pub fn options(&self) -> Vec<(&str, String)> {
-        let described = |entry: &Entry| entry.record().map(described).unwrap_or_default();
+        let described =
+            |entry: &RepositoryEntry| entry.metadata().map(describe_backup).unwrap_or_default();
         let all = std::iter::once(&self.entry).chain(&self.others);
         all.map(|entry| (entry.name.as_str(), described(entry)))
             .collect()
@@ -45,12 +46,12 @@ impl Latest {
 }
 
 /// The prompt for choosing between backups of different incarnations.
-pub const QUESTION: &str = "etcd was reset or restored between these backups, so they may contain very different data. \
+pub const INCARNATION_PROMPT: &str = "etcd was reset or restored between these backups, so they may contain very different data. \
      Which one do you want to use?";
 
 /// Describes a backup so that the user can tell it from those of other incarnations.
 #[must_use]
-pub fn described(record: &Record) -> String {
+pub fn describe_backup(record: &BackupMetadata) -> String {
     let cluster = record.cluster.as_ref().and_then(|one| one.created_at);
     let cluster = cluster.map(|at| format!("cluster created {}, ", at.strftime("%-d %B %Y")));
     format!(
@@ -64,7 +65,7 @@ pub fn described(record: &Record) -> String {
 
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub enum ChoiceError {
+pub enum SelectSnapshotError {
     #[error(transparent)]
     Repository(#[from] RepositoryError),
     #[error("{name:?} is neither an existing path nor the name of a backup in {}; run \
@@ -77,34 +78,36 @@ pub enum ChoiceError {
 /// Resolves `latest` in the repository `root`. Both callbacks take a backup directory:
 /// `is_of_cluster` tells whether it may belong to this cluster, and `cluster_uid` reads the cluster
 /// UID from its data.
-pub fn latest(
+pub fn find_latest_backup(
     root: &Path,
     is_of_cluster: impl Fn(&Path) -> bool,
     cluster_uid: impl Fn(&Path) -> Option<String>,
-) -> Result<Option<Latest>, RepositoryError> {
+) -> Result<Option<LatestBackup>, RepositoryError> {
     let repository = Repository::open(root)?;
     let entries = repository.entries()?;
     let all = repository.candidates(&entries, &|| ());
     let mut candidates = all.clone();
-    let mut most: Option<Candidate> = None;
+    let mut most: Option<BackupCandidate> = None;
     loop {
         // Older metadata lacks the cluster UID.
-        let uid = |one: &Candidate| {
+        let uid = |one: &BackupCandidate| {
             let recorded = one.cluster_uid.clone();
             recorded.or_else(|| cluster_uid(&root.join(&one.name)))
         };
-        let Some(selection::Latest { best, others }) = selection::latest(&candidates, uid) else {
+        let Some(selection::LatestSelection { best, others }) =
+            selection::select_latest(&candidates, uid)
+        else {
             return Ok(None);
         };
         let named = |name: &str| entries.iter().find(|entry| entry.name == name).cloned();
         let others = others.into_iter().map(|other| other.name.as_str());
         let others = others.filter(|name| is_of_cluster(&root.join(name)));
         if is_of_cluster(&root.join(&best.name)) {
-            return Ok(named(&best.name).map(|entry| Latest {
+            return Ok(named(&best.name).map(|entry| LatestBackup {
                 entry,
-                reason: explained(best, &all)
-                    + &of_foreign(most.as_ref(), best)
-                    + &of_unreadable(&entries, best),
+                reason: explain_selection(best, &all)
+                    + &foreign_backup_note(most.as_ref(), best)
+                    + &unreadable_backup_note(&entries, best),
                 others: others.filter_map(named).collect(),
             }));
         }
@@ -118,7 +121,7 @@ pub fn latest(
 
 /// Mentions a larger backup of another cluster, which a user who has just rebuilt the control plane
 /// may want.
-fn of_foreign(foreign: Option<&Candidate>, best: &Candidate) -> String {
+fn foreign_backup_note(foreign: Option<&BackupCandidate>, best: &BackupCandidate) -> String {
     let foreign = foreign.filter(|foreign| foreign.keys > best.keys);
     foreign.map_or_else(String::new, |foreign| {
         format!(
@@ -132,10 +135,10 @@ fn of_foreign(foreign: Option<&Candidate>, best: &Candidate) -> String {
 
 /// Mentions a newer backup that was skipped for a corrupt or missing file. Its snapshot may still
 /// be intact.
-fn of_unreadable(entries: &[Entry], best: &Candidate) -> String {
+fn unreadable_backup_note(entries: &[RepositoryEntry], best: &BackupCandidate) -> String {
     let unreadable = entries
         .iter()
-        .filter(|entry| matches!(entry.kind, Kind::Unreadable(_)));
+        .filter(|entry| matches!(entry.kind, EntryKind::Unreadable(_)));
     let newest = unreadable.map(|entry| &entry.name).max();
     let newer = newest.filter(|name| **name > best.name);
     newer.map_or_else(String::new, |name| {
@@ -148,7 +151,7 @@ fn of_unreadable(entries: &[Entry], best: &Candidate) -> String {
 
 /// Returns the name of the verified backup that precedes `backup` in the same incarnation.
 #[must_use]
-pub fn one_before(root: &Path, backup: &Path) -> Option<String> {
+pub fn previous_verified_backup(root: &Path, backup: &Path) -> Option<String> {
     let repository = Repository::open(root).ok()?;
     let candidates = repository.candidates(&repository.entries().ok()?, &|| ());
     let named = backup.file_name()?;
@@ -161,7 +164,10 @@ pub fn one_before(root: &Path, backup: &Path) -> Option<String> {
 }
 
 /// Resolves `latest`, the name of a backup in `root`, or a path, which need not be UTF-8.
-pub fn choose(wanted: &(impl AsRef<OsStr> + ?Sized), root: &Path) -> Result<Chosen, ChoiceError> {
+pub fn resolve_snapshot(
+    wanted: &(impl AsRef<OsStr> + ?Sized),
+    root: &Path,
+) -> Result<SelectedSnapshot, SelectSnapshotError> {
     let text = wanted.as_ref();
     let path = Path::new(text);
     // An unreadable path is reported when it is opened.
@@ -176,28 +182,29 @@ pub fn choose(wanted: &(impl AsRef<OsStr> + ?Sized), root: &Path) -> Result<Chos
         let mut repositories: Vec<_> = above.filter(|dir| has_backups(dir)).collect();
         // An unreadable repository is reported when its revisions are read.
         let is_there = root.symlink_metadata().is_ok() && Repository::open(root).is_err();
-        if (is_there || has_backups(root)) && !repositories.iter().any(|known| is_same(known, root))
+        if (is_there || has_backups(root))
+            && !repositories.iter().any(|known| is_same_path(known, root))
         {
             repositories.push(root.into());
         }
-        return Ok(Chosen {
+        return Ok(SelectedSnapshot {
             path: path.into(),
             repositories,
             latest: None,
         });
     }
     let latest = if text == LATEST {
-        let latest = latest(root, |_| true, cluster_uid)?;
-        Some(latest.ok_or_else(|| ChoiceError::None { root: root.into() })?)
+        let latest = find_latest_backup(root, |_| true, cluster_uid)?;
+        Some(latest.ok_or_else(|| SelectSnapshotError::None { root: root.into() })?)
     } else {
         // Corrupt backups match too, so that opening them reports the problem.
-        let is_named = |entry: &Entry| {
+        let is_named = |entry: &RepositoryEntry| {
             text == entry.name.as_str()
-                && matches!(entry.kind, Kind::Backup(_) | Kind::Unreadable(_))
+                && matches!(entry.kind, EntryKind::Backup(_) | EntryKind::Unreadable(_))
         };
         let entries = Repository::open(root).and_then(|all| all.entries());
         if !entries.is_ok_and(|entries| entries.iter().any(is_named)) {
-            return Err(ChoiceError::Unknown {
+            return Err(SelectSnapshotError::Unknown {
                 name: text.into(),
                 root: root.into(),
             });
@@ -207,7 +214,7 @@ pub fn choose(wanted: &(impl AsRef<OsStr> + ?Sized), root: &Path) -> Result<Chos
     let name = latest
         .as_ref()
         .map_or(text, |latest| latest.entry.name.as_ref());
-    Ok(Chosen {
+    Ok(SelectedSnapshot {
         path: root.join(name),
         repositories: vec![root.into()],
         latest,
@@ -216,9 +223,9 @@ pub fn choose(wanted: &(impl AsRef<OsStr> + ?Sized), root: &Path) -> Result<Chos
 
 fn has_backups(dir: &Path) -> bool {
     let entries = Repository::open(dir).and_then(|all| all.entries());
-    entries.is_ok_and(|all| all.iter().any(|entry| entry.record().is_some()))
+    entries.is_ok_and(|all| all.iter().any(|entry| entry.metadata().is_some()))
 }
 
-fn is_same(one: &Path, other: &Path) -> bool {
+fn is_same_path(one: &Path, other: &Path) -> bool {
     one.canonicalize().ok() == other.canonicalize().ok()
 }

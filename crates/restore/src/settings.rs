@@ -2,7 +2,7 @@
 
 use super::error::RestoreError;
 use crate::new_cluster::initial_cluster::InitialCluster;
-use crate::new_cluster::revision_bump::{Bump, Evidence};
+use crate::new_cluster::revision_bump::{RevisionBump, RevisionEvidence};
 use crate::new_cluster::token::RestoreId;
 use crate::restore_point::RestorePoint;
 use platform::etcd_version::EtcdVersion;
@@ -21,8 +21,8 @@ pub struct RestoreSettings {
     pub name: String,
     /// All members of the new cluster.
     pub cluster: InitialCluster,
-    pub identity: Identity,
-    pub bump: Bump,
+    pub identity: ClusterIdSeed,
+    pub bump: RevisionBump,
     /// A random name that identifies this restore's leftovers on disk after a crash.
     pub id: String,
     /// The etcd version that will be started. `None` means the version that wrote the data.
@@ -30,12 +30,12 @@ pub struct RestoreSettings {
     pub skip_hash_check: bool,
     /// Whether to accept a database with a CORRUPT alarm.
     pub allow_corrupt_alarm: bool,
-    pub witnesses: Witnesses,
+    pub witnesses: RevisionSources,
 }
 
 /// The sources that show which revisions clients may have seen.
 #[derive(Debug, Clone, Default)]
-pub struct Witnesses {
+pub struct RevisionSources {
     /// Repositories whose verified backups and change logs are consulted.
     pub repositories: Vec<PathBuf>,
     /// The data directory that is being replaced.
@@ -43,7 +43,7 @@ pub struct Witnesses {
     /// The WAL directory of `data_dir`, if it is separate.
     pub wal_dir: Option<PathBuf>,
     /// Evidence that the caller already has.
-    pub known: Vec<Evidence>,
+    pub known: Vec<RevisionEvidence>,
 }
 
 impl RestoreSettings {
@@ -68,7 +68,7 @@ impl RestoreSettings {
 
 /// The input from which the member and cluster IDs are derived.
 #[derive(Debug, Clone)]
-pub enum Identity {
+pub enum ClusterIdSeed {
     /// A user-supplied cluster token.
     Token(String),
     /// A restore ID, combined with a hash of the data.

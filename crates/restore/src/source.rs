@@ -1,61 +1,61 @@
 //! Opens the source of a restore: a backup, a snapshot from any tool, or a member's database.
 
 use super::error::RestoreError;
-use crate::database_facts::read_facts;
+use crate::database_facts::read_database_info;
 use crate::restore_point::RestorePoint;
-use disk::regular_file::{LocalFile, read_small};
+use disk::regular_file::{RegularFile, read_small};
 use etcd_file::membership::StoredMember;
-use etcd_file::new_cluster::Facts;
+use etcd_file::new_cluster::DatabaseInfo;
 use etcd_file::snapshot_file::{TRAILER_BYTES, Trailer};
-use etcd_file::{Part, ReadAt};
+use etcd_file::{FilePrefix, ReadAt};
 use host::control_plane_archive::{read_archive, search_archive};
-use policy::metadata::{Level, Record};
-use repository::directory::Backup;
-use repository::directory::backup::MAX_RECORD_BYTES;
+use policy::metadata::{BackupMetadata, Level};
+use repository::directory::StoredBackup;
+use repository::directory::backup::MAX_METADATA_BYTES;
 use repository::directory::block_hashes;
-use repository::directory::names::{RECORD_FILE, is_archive_file};
+use repository::directory::names::{METADATA_FILE, is_archive_file};
 use repository::verify::archives::open_snapshot;
-use repository::verify::checksums::name_in;
-use repository::verify::snapshot::{snapshot_in, unchanged_files};
+use repository::verify::checksums::parse_backup_name;
+use repository::verify::snapshot::{find_snapshot_file, verify_additional_files};
 use ring::digest::{Context, SHA256};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
 /// File contents by path.
-type Files = BTreeMap<String, Vec<u8>>;
+type ArchivedFiles = BTreeMap<String, Vec<u8>>;
 
 /// An open snapshot whose content has not been verified yet.
-pub struct Source {
+pub struct RestoreSource {
     pub path: PathBuf,
-    pub(super) file: LocalFile,
+    pub(super) file: RegularFile,
     /// The length of the database, excluding the trailer.
     pub data_bytes: u64,
     /// The SHA-256 at the end of the file.
     pub(super) trailer: Option<[u8; 32]>,
     /// The metadata, if this is an etcd-lifeboat backup.
-    pub record: Option<Record>,
+    pub record: Option<BackupMetadata>,
     /// The recovery point, if it differs from the revision of the snapshot.
     pub point: Option<RestorePoint>,
     /// The contents of `blocks.b3`, if the metadata marks the backup as verified.
     pub(super) hashes: Option<Vec<u8>>,
 }
 
-impl Source {
+impl RestoreSource {
     /// Opens a backup directory, or a file.
     pub fn open(path: &Path) -> Result<Self, RestoreError> {
-        let file_path = snapshot_in(path)?;
+        let file_path = find_snapshot_file(path)?;
         let file = open_snapshot(&file_path)?;
         if file.size_bytes() == 0 {
-            return Err(RestoreError::damaged(&file_path, "the file is empty"));
+            return Err(RestoreError::corrupt(&file_path, "the file is empty"));
         }
-        let backup = backup_at(path, &file_path)?;
+        let backup = read_checked_backup(path, &file_path)?;
         let hashes = match &backup {
-            Some(backup) => block_hashes(backup, &file)?,
+            Some(backup) => read_trusted_block_hashes(backup, &file)?,
             None => None,
         };
         let file_bytes = file.size_bytes();
-        let (data_bytes, trailer) = match Trailer::of(file_bytes) {
+        let (data_bytes, trailer) = match Trailer::from_file_size(file_bytes) {
             Trailer::Present { data_bytes } => {
                 let mut trailer = [0; TRAILER_BYTES as usize];
                 file.read_exact_at(&mut trailer, data_bytes)
@@ -68,10 +68,10 @@ impl Source {
                     "invalid SHA-256 trailer: expected {TRAILER_BYTES} bytes, found \
                      {odd_bytes}; the file is truncated or has extra data at the end"
                 );
-                return Err(RestoreError::damaged(&file_path, problem));
+                return Err(RestoreError::corrupt(&file_path, problem));
             }
         };
-        Ok(Source {
+        Ok(RestoreSource {
             path: file_path,
             file,
             data_bytes,
@@ -102,11 +102,11 @@ impl Source {
     }
 
     /// Reads the state of the database, with the revision of the recovery point if there is one.
-    pub fn facts(&self) -> Result<Facts, RestoreError> {
-        let facts = read_facts(&self.data(), &self.path)?;
+    pub fn facts(&self) -> Result<DatabaseInfo, RestoreError> {
+        let facts = read_database_info(&self.data(), &self.path)?;
         Ok(match &self.point {
             None => facts,
-            Some(point) => Facts {
+            Some(point) => DatabaseInfo {
                 last_record: point.revision,
                 current_revision: point.revision,
                 ..facts
@@ -116,21 +116,27 @@ impl Source {
 
     /// Returns the cluster members that etcd would be able to decode.
     pub fn members(&self) -> Result<Vec<StoredMember>, RestoreError> {
-        let facts = read_facts(&self.data(), &self.path)?;
+        let facts = read_database_info(&self.data(), &self.path)?;
         Ok(facts.membership.map_or_else(Vec::new, |all| all.members))
     }
 
     /// Reads files from the backup's control-plane archive, if any. Paths have no leading slash.
-    pub fn archived(&self, is_wanted: &dyn Fn(&str) -> bool) -> Result<Files, RestoreError> {
+    pub fn read_archived_files(
+        &self,
+        is_wanted: &dyn Fn(&str) -> bool,
+    ) -> Result<ArchivedFiles, RestoreError> {
         self.archive(&|path| read_archive(path, is_wanted))
     }
 
     /// Reads the files in the control-plane archive that contain `text`.
-    pub fn archived_with(&self, text: &str) -> Result<Files, RestoreError> {
+    pub fn search_archived_files(&self, text: &str) -> Result<ArchivedFiles, RestoreError> {
         self.archive(&|path| search_archive(path, text))
     }
 
-    fn archive(&self, read: &dyn Fn(&Path) -> io::Result<Files>) -> Result<Files, RestoreError> {
+    fn archive(
+        &self,
+        read: &dyn Fn(&Path) -> io::Result<ArchivedFiles>,
+    ) -> Result<ArchivedFiles, RestoreError> {
         let (Some(record), Some(dir)) = (&self.record, self.path.parent()) else {
             return Ok(BTreeMap::new());
         };
@@ -143,28 +149,31 @@ impl Source {
     }
 
     /// Returns the database without the SHA-256 trailer.
-    pub fn data(&self) -> Part<'_> {
-        Part::first(&self.file, self.data_bytes)
+    pub fn data(&self) -> FilePrefix<'_> {
+        FilePrefix::new(&self.file, self.data_bytes)
     }
 }
 
 /// Reads the backup at `path`, and checks all files but the snapshot against its metadata.
-fn backup_at(path: &Path, snapshot: &Path) -> Result<Option<Backup>, RestoreError> {
-    if !path.is_dir() || path.join(RECORD_FILE).symlink_metadata().is_err() {
+fn read_checked_backup(path: &Path, snapshot: &Path) -> Result<Option<StoredBackup>, RestoreError> {
+    if !path.is_dir() || path.join(METADATA_FILE).symlink_metadata().is_err() {
         return Ok(None);
     }
     let damaged = |problem| RestoreError::DamagedBackup {
         path: path.into(),
         problem,
     };
-    let backup =
-        Backup::read(path, &name_in(snapshot)).map_err(|error| damaged(error.to_string()))?;
-    unchanged_files(&backup).map_err(|error| damaged(error.to_string()))?;
+    let backup = StoredBackup::read(path, &parse_backup_name(snapshot))
+        .map_err(|error| damaged(error.to_string()))?;
+    verify_additional_files(&backup).map_err(|error| damaged(error.to_string()))?;
     Ok(Some(backup))
 }
 
 /// Reads the block hashes, provided that the metadata lists them and marks the content as verified.
-fn block_hashes(backup: &Backup, file: &LocalFile) -> Result<Option<Vec<u8>>, RestoreError> {
+fn read_trusted_block_hashes(
+    backup: &StoredBackup,
+    file: &RegularFile,
+) -> Result<Option<Vec<u8>>, RestoreError> {
     let record = &backup.record;
     if !record.sha256.contains_key(block_hashes::FILE) || !record.verified.contains(&Level::Content)
     {
@@ -174,10 +183,10 @@ fn block_hashes(backup: &Backup, file: &LocalFile) -> Result<Option<Vec<u8>>, Re
         path: backup.path(""),
         problem,
     };
-    let max_bytes = block_hashes::max_bytes(file.size_bytes()).saturating_add(MAX_RECORD_BYTES);
+    let max_bytes = block_hashes::max_bytes(file.size_bytes()).saturating_add(MAX_METADATA_BYTES);
     let hashes = read_small(&backup.path(block_hashes::FILE), max_bytes)
         .map_err(|error| damaged(format!("{}: {error}", block_hashes::FILE)))?;
-    let total_bytes = block_hashes::Hashes::parse(&hashes)
+    let total_bytes = block_hashes::BlockHashes::parse(&hashes)
         .map_err(|error| damaged(error.to_string()))?
         .total_bytes();
     if total_bytes != file.size_bytes() {

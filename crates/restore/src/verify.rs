@@ -1,14 +1,14 @@
 //! Verifies that a file matches its source and contains an intact database.
 
 use super::error::RestoreError;
-use super::source::Source;
-use disk::progress::Monitor;
+use super::source::RestoreSource;
+use disk::progress::ProgressMonitor;
 use disk::scratch_file;
-use etcd_file::check::{Origin, check};
+use etcd_file::check::{FileOrigin, check};
 use etcd_file::finding::Severity;
-use etcd_file::{Failure, Part, ReadAt, snapshot_file};
+use etcd_file::{FileAccessError, FilePrefix, ReadAt, snapshot_file};
 use repository::directory::block_hashes;
-use repository::directory::block_hashes::NotCompared;
+use repository::directory::block_hashes::BlockCompareError;
 use serde::Serialize;
 use std::ops::ControlFlow;
 use std::path::Path;
@@ -17,7 +17,7 @@ use text::hex::hex;
 /// The method by which a restore verified its data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Proof {
+pub enum VerificationMethod {
     /// All block hashes match. Pages and records were checked when the backup was taken.
     Blocks,
     /// The SHA-256 trailer matches, and all pages and records are intact.
@@ -29,19 +29,19 @@ pub enum Proof {
     NotCompared,
 }
 
-impl Proof {
+impl VerificationMethod {
     #[must_use]
     pub fn description(self) -> &'static str {
         match self {
-            Proof::Blocks => "verified (all block hashes match)",
-            Proof::Sha256 => "verified (SHA-256, all pages and all records)",
+            VerificationMethod::Blocks => "verified (all block hashes match)",
+            VerificationMethod::Sha256 => "verified (SHA-256, all pages and all records)",
             // A copy of a running member's database can lack keys and still look intact.
-            Proof::Content => {
+            VerificationMethod::Content => {
                 "possibly incomplete: all pages and records are intact, but the file has no \
                  SHA-256 trailer. Use it only if it was copied from a stopped member. A copy \
                  from a running member may be missing keys"
             }
-            Proof::NotCompared => {
+            VerificationMethod::NotCompared => {
                 "possibly incomplete: all pages and records are intact, but the SHA-256 \
                  check was skipped"
             }
@@ -50,35 +50,35 @@ impl Proof {
 }
 
 /// Verifies that `file` starts with the data of `source`, and that a member can start from it.
-pub(super) fn prove(
-    source: &Source,
+pub(super) fn verify_against_source(
+    source: &RestoreSource,
     file: &(dyn ReadAt + Sync),
     skip_hash_check: bool,
     scratch_dir: &Path,
-    monitor: &dyn Monitor,
-) -> Result<Proof, RestoreError> {
+    monitor: &dyn ProgressMonitor,
+) -> Result<VerificationMethod, RestoreError> {
     if let Some(hashes) = source.hashes.as_deref().filter(|_| !skip_hash_check) {
-        let hashes = block_hashes::Hashes::parse(hashes)
-            .map_err(|problem| RestoreError::damaged(&source.path, problem))?;
+        let hashes = block_hashes::BlockHashes::parse(hashes)
+            .map_err(|problem| RestoreError::corrupt(&source.path, problem))?;
         monitor.step("blocks", hashes.total_bytes());
         let found =
             block_hashes::first_difference(file, &hashes, &mut |bytes| monitor.advance(bytes))
                 .map_err(|error| match error {
-                    NotCompared::Stopped => RestoreError::Stopped,
-                    NotCompared::Read {
+                    BlockCompareError::Stopped => RestoreError::Stopped,
+                    BlockCompareError::Read {
                         offset_bytes,
                         error,
-                    } => RestoreError::failed(
+                    } => RestoreError::from_failure(
                         &source.path,
-                        Failure::Read {
+                        FileAccessError::Read {
                             offset_bytes,
                             source: error,
                         },
                     ),
                 })?;
         return match found {
-            None => Ok(Proof::Blocks),
-            Some(place) => Err(RestoreError::damaged(
+            None => Ok(VerificationMethod::Blocks),
+            Some(place) => Err(RestoreError::corrupt(
                 &source.path,
                 format!(
                     "checksum mismatch at offsets {} to {}",
@@ -92,9 +92,9 @@ pub(super) fn prove(
         monitor.step("trailer", source.data_bytes);
         let digests =
             snapshot_file::digests(file, source.data_bytes, &mut |bytes| monitor.advance(bytes))
-                .map_err(|failure| RestoreError::failed(&source.path, failure))?;
+                .map_err(|failure| RestoreError::from_failure(&source.path, failure))?;
         if digests.stored != digests.computed {
-            return Err(RestoreError::damaged(
+            return Err(RestoreError::corrupt(
                 &source.path,
                 format!(
                     "SHA-256 mismatch: found {}, expected {}",
@@ -106,48 +106,48 @@ pub(super) fn prove(
     }
     check_database(source, file, scratch_dir, monitor)?;
     Ok(match (has_trailer, skip_hash_check) {
-        (true, false) => Proof::Sha256,
-        (true, true) => Proof::NotCompared,
-        (false, _) => Proof::Content,
+        (true, false) => VerificationMethod::Sha256,
+        (true, true) => VerificationMethod::NotCompared,
+        (false, _) => VerificationMethod::Content,
     })
 }
 
 fn check_database(
-    source: &Source,
+    source: &RestoreSource,
     file: &dyn ReadAt,
     scratch_dir: &Path,
-    monitor: &dyn Monitor,
+    monitor: &dyn ProgressMonitor,
 ) -> Result<(), RestoreError> {
-    let data = Part::first(file, source.data_bytes);
+    let data = FilePrefix::new(file, source.data_bytes);
     let origin = match source.trailer {
-        Some(_) => Origin::Snapshot,
-        None => Origin::Database,
+        Some(_) => FileOrigin::Snapshot,
+        None => FileOrigin::Database,
     };
-    match first_problem(&data, origin, &source.path, scratch_dir, monitor)? {
-        Some(first) => Err(RestoreError::damaged(&source.path, first)),
+    match first_database_error(&data, origin, &source.path, scratch_dir, monitor)? {
+        Some(first) => Err(RestoreError::corrupt(&source.path, first)),
         None => Ok(()),
     }
 }
 
 /// Checks all pages and records of a database, and returns the first error.
-pub(super) fn first_problem(
+pub(super) fn first_database_error(
     data: &dyn ReadAt,
-    origin: Origin,
+    origin: FileOrigin,
     path: &Path,
     scratch_dir: &Path,
-    monitor: &dyn Monitor,
+    monitor: &dyn ProgressMonitor,
 ) -> Result<Option<String>, RestoreError> {
     let size_bytes = data.size_bytes().map_err(RestoreError::io("read", path))?;
     monitor.step("content", size_bytes);
-    let scratch = || scratch_file::create_beside(scratch_dir);
+    let scratch = || scratch_file::create_with_fallback_dir(scratch_dir);
     let checked = check(data, origin, &scratch, &mut |bytes| -> ControlFlow<()> {
         monitor.advance(bytes)
     })
-    .map_err(|failure| RestoreError::failed(path, failure))?;
+    .map_err(|failure| RestoreError::from_failure(path, failure))?;
     let mut errors = checked
         .structure
-        .of(Severity::Error)
-        .chain(checked.content.of(Severity::Error))
-        .chain(checked.missing.of(Severity::Error));
+        .with_severity(Severity::Error)
+        .chain(checked.content.with_severity(Severity::Error))
+        .chain(checked.missing.with_severity(Severity::Error));
     Ok(errors.next().map(ToString::to_string))
 }

@@ -1,8 +1,8 @@
 //! Opens and summarizes the segment files of a WAL.
 
 use super::error::RestoreError;
-use disk::regular_file::LocalFile;
-use etcd_file::raft::{Segment, WalError, WalRecord, read_wal, segment_number};
+use disk::regular_file::RegularFile;
+use etcd_file::raft::{WalError, WalRecord, WalSegment, read_wal, segment_number};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
@@ -10,23 +10,24 @@ use std::time::SystemTime;
 pub(super) const WAL_DIR: &str = "member/wal";
 
 /// The open segments of a WAL, in order.
-pub(super) struct LogFiles {
-    files: Vec<(String, LocalFile)>,
+pub(super) struct WalSegmentFiles {
+    files: Vec<(String, RegularFile)>,
     /// The latest modification time of any segment.
     pub(super) modified: Option<SystemTime>,
 }
 
-impl LogFiles {
+impl WalSegmentFiles {
     pub(super) fn open(wal_dir: &Path) -> Result<Self, RestoreError> {
-        let mut log = LogFiles {
+        let mut log = WalSegmentFiles {
             files: Vec::new(),
             modified: None,
         };
-        for path in segments(wal_dir)? {
+        for path in sorted_segment_paths(wal_dir)? {
             let name = path.file_name().unwrap_or_default().to_string_lossy();
             let modified = std::fs::metadata(&path).and_then(|metadata| metadata.modified());
             log.modified = log.modified.max(modified.ok());
-            log.files.push((name.into_owned(), LocalFile::open(&path)?));
+            log.files
+                .push((name.into_owned(), RegularFile::open(&path)?));
         }
         if log.files.is_empty() {
             Err(RestoreError::NoLog {
@@ -37,13 +38,13 @@ impl LogFiles {
         }
     }
 
-    pub(super) fn summary(&self) -> Result<LogSummary, WalError> {
-        let mut summary = LogSummary::default();
+    pub(super) fn summary(&self) -> Result<WalSummary, WalError> {
+        let mut summary = WalSummary::default();
         self.summarize(&mut summary).map(|()| summary)
     }
 
     /// Fills in `summary`. On error, it holds everything that was read up to that point.
-    pub(super) fn summarize(&self, summary: &mut LogSummary) -> Result<(), WalError> {
+    pub(super) fn summarize(&self, summary: &mut WalSummary) -> Result<(), WalError> {
         let (mut commit, mut snapshots) = (0, Vec::new());
         let read = read_wal(&self.segments(), &mut |record| {
             match record {
@@ -72,10 +73,10 @@ impl LogFiles {
         read.map(drop)
     }
 
-    pub(super) fn segments(&self) -> Vec<Segment<'_>> {
+    pub(super) fn segments(&self) -> Vec<WalSegment<'_>> {
         self.files
             .iter()
-            .map(|(name, bytes)| Segment {
+            .map(|(name, bytes)| WalSegment {
                 name: name.clone(),
                 bytes,
             })
@@ -84,7 +85,7 @@ impl LogFiles {
 }
 
 #[derive(Default)]
-pub(super) struct LogSummary {
+pub(super) struct WalSummary {
     pub(super) member_id: Option<u64>,
     pub(super) cluster_id: Option<u64>,
     pub(super) last_index: u64,
@@ -93,7 +94,7 @@ pub(super) struct LogSummary {
     pub(super) snapshot: Option<u64>,
 }
 
-fn segments(wal_dir: &Path) -> Result<Vec<PathBuf>, RestoreError> {
+fn sorted_segment_paths(wal_dir: &Path) -> Result<Vec<PathBuf>, RestoreError> {
     let failed = || RestoreError::io("list", wal_dir);
     let mut paths = Vec::new();
     for entry in std::fs::read_dir(wal_dir).map_err(failed())? {

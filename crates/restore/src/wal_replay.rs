@@ -8,40 +8,40 @@
 //! That data directory has a second member that never starts. Without quorum, etcd applies the
 //! committed entries but adds none, not even lease expirations, so the replay is deterministic.
 
-use super::database::{changed, write};
+use super::database::{rewrite_pages, write_rewritten_pages};
 use super::error::RestoreError;
-use super::source::Source;
+use super::source::RestoreSource;
 use crate::data_dir_lock::{DB_FILE, SNAP_DIR};
-use crate::database_facts::read_facts;
-use crate::etcd_log::FailureCause;
-use crate::place_database::place;
+use crate::database_facts::read_database_info;
+use crate::etcd_log::FailureCauseFinder;
+use crate::place_database::clone_or_copy;
 use crate::wal_files::WAL_DIR;
 use disk::durable_file;
-use disk::progress::Monitor;
-use disk::regular_file::LocalFile;
-use etcd_file::bolt::{Bolt, Rewrite};
+use disk::progress::ProgressMonitor;
+use disk::regular_file::RegularFile;
+use etcd_file::bolt::{BoltFile, BoltRewrite};
 use etcd_file::membership::{MemberIdentity, cluster_id};
-use etcd_file::new_cluster::{Changes, has_alarm, prepare_replay};
-use etcd_file::raft::{WalTail, WalWriter, changes_data, raise_no_space, snapshot_file};
+use etcd_file::new_cluster::{ClusterChanges, has_alarm, prepare_replay};
+use etcd_file::raft::{WalTail, WalWriter, changes_data, no_space_alarm_request, snapshot_file};
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-const REPLAYS_WITHIN: Duration = Duration::from_secs(600);
+const REPLAY_TIMEOUT: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-const NAME: &str = "replay";
+const REPLAY_MEMBER_NAME: &str = "replay";
 
 /// Creates `data_dir`, replays `tail` onto a copy of `source`, and returns the database path.
 pub(super) fn replay(
-    source: &Source,
+    source: &RestoreSource,
     tail: &WalTail<'_, '_>,
     etcd: &Path,
     data_dir: &Path,
-    monitor: &dyn Monitor,
+    monitor: &dyn ProgressMonitor,
 ) -> Result<PathBuf, RestoreError> {
-    let member = |name, url: &str| MemberIdentity::new(name, vec![url.into()], NAME);
-    let own = member(NAME, "http://127.0.0.1:2380");
+    let member = |name, url: &str| MemberIdentity::new(name, vec![url.into()], REPLAY_MEMBER_NAME);
+    let own = member(REPLAY_MEMBER_NAME, "http://127.0.0.1:2380");
     let own_id = own.id;
     let mut members = [own, member("absent", "http://127.0.0.1:1")];
     members.sort_by_key(|member| member.id);
@@ -49,13 +49,18 @@ pub(super) fn replay(
     write_wal(tail, &members, own_id, &data_dir.join(WAL_DIR))?;
     let db = data_dir.join(DB_FILE);
     monitor.step("replay", 0);
-    run_until(etcd, data_dir, &|| has_end_marker(&db, own_id))?;
+    run_etcd_until(etcd, data_dir, &|| has_end_marker(&db, own_id))?;
 
     // Every rewrite clears NOSPACE alarms, which removes the end marker.
-    let file = LocalFile::open(&db)?;
-    let rewritten = changed(&db, &file, &read_facts(&file, &db)?, &Changes::default())?;
+    let file = RegularFile::open(&db)?;
+    let rewritten = rewrite_pages(
+        &db,
+        &file,
+        &read_database_info(&file, &db)?,
+        &ClusterChanges::default(),
+    )?;
     let file = std::fs::OpenOptions::new().write(true).open(&db);
-    write(
+    write_rewritten_pages(
         &file.map_err(RestoreError::io("open", &db))?,
         &db,
         &rewritten,
@@ -64,20 +69,20 @@ pub(super) fn replay(
 }
 
 fn write_snap_dir(
-    source: &Source,
+    source: &RestoreSource,
     members: &[MemberIdentity],
     data_dir: &Path,
-    monitor: &dyn Monitor,
+    monitor: &dyn ProgressMonitor,
 ) -> Result<(), RestoreError> {
     let (dir, db) = (data_dir.join(SNAP_DIR), data_dir.join(DB_FILE));
     durable_file::create_dir_all(&dir).map_err(RestoreError::io("create", &dir))?;
-    let placed = place(source, &db, monitor)?;
-    let copy = LocalFile::open(&db)?;
-    let damaged = |error: &dyn ToString| RestoreError::damaged(&source.path, error.to_string());
-    let bolt = Bolt::open(&copy).map_err(|error| damaged(&error))?;
-    let mut rewrite = Rewrite::of(&bolt).map_err(|error| damaged(&error))?;
+    let placed = clone_or_copy(source, &db, monitor)?;
+    let copy = RegularFile::open(&db)?;
+    let damaged = |error: &dyn ToString| RestoreError::corrupt(&source.path, error.to_string());
+    let bolt = BoltFile::open(&copy).map_err(|error| damaged(&error))?;
+    let mut rewrite = BoltRewrite::new(&bolt).map_err(|error| damaged(&error))?;
     let rewritten = prepare_replay(&mut rewrite, members).and_then(|()| rewrite.finish());
-    write(
+    write_rewritten_pages(
         &placed.file,
         &db,
         &rewritten.map_err(|error| damaged(&error))?,
@@ -93,19 +98,19 @@ fn write_wal(
     own_id: u64,
     dir: &Path,
 ) -> Result<(), RestoreError> {
-    let path = dir.join(WalWriter::FILE);
+    let path = dir.join(WalWriter::FILE_NAME);
     let created = durable_file::create_dir_all(dir).and_then(|()| durable_file::create(&path));
     let mut file = created.map_err(RestoreError::io("create", &path))?;
     let mut wal = WalWriter::begin(members, own_id, cluster_id(members));
     let mut written = Ok(());
-    let read = tail.each(&mut |entry| {
+    let read = tail.for_each_entry(&mut |entry| {
         if written.is_ok() && changes_data(entry) {
             wal.request(entry.data);
             written = durable_file::append(&mut file, &wal.take());
         }
     });
     read.map_err(|error| not_replayed(error.to_string()))?;
-    wal.request(&raise_no_space(own_id));
+    wal.request(&no_space_alarm_request(own_id));
     wal.commit();
     written
         .and_then(|()| durable_file::append(&mut file, &wal.take()))
@@ -116,9 +121,9 @@ fn write_wal(
 /// commit can fail, and is retried by the caller.
 fn has_end_marker(db: &Path, own_id: u64) -> bool {
     let read = || {
-        let file = LocalFile::open(db).ok()?;
-        let bolt = Bolt::open(&file).ok()?;
-        has_alarm(&Rewrite::of(&bolt).ok()?, own_id).ok()
+        let file = RegularFile::open(db).ok()?;
+        let bolt = BoltFile::open(&file).ok()?;
+        has_alarm(&BoltRewrite::new(&bolt).ok()?, own_id).ok()
     };
     read() == Some(true)
 }
@@ -128,11 +133,15 @@ fn not_replayed(problem: String) -> RestoreError {
 }
 
 /// Runs etcd in its own network namespace, and kills it once `is_done` returns true.
-fn run_until(etcd: &Path, data_dir: &Path, is_done: &dyn Fn() -> bool) -> Result<(), RestoreError> {
+fn run_etcd_until(
+    etcd: &Path,
+    data_dir: &Path,
+    is_done: &dyn Fn() -> bool,
+) -> Result<(), RestoreError> {
     let child = Command::new("unshare")
         .arg("--net")
         .arg(etcd)
-        .args(["--name", NAME, "--data-dir"])
+        .args(["--name", REPLAY_MEMBER_NAME, "--data-dir"])
         .arg(data_dir)
         .args([
             "--listen-client-urls=http://0.0.0.0:2379",
@@ -150,10 +159,10 @@ fn run_until(etcd: &Path, data_dir: &Path, is_done: &dyn Fn() -> bool) -> Result
         .stderr(Stdio::piped())
         .spawn()
         .map_err(|error| not_replayed(format!("cannot start unshare: {error}")))?;
-    let mut child = Running(child);
+    let mut child = KillOnDrop(child);
     let log = child.0.stderr.take().map(BufReader::new);
     let reader = std::thread::spawn(move || {
-        let (mut cause, mut last) = (FailureCause::default(), None);
+        let (mut cause, mut last) = (FailureCauseFinder::default(), None);
         for line in log
             .into_iter()
             .flat_map(|log| log.split(b'\n'))
@@ -165,7 +174,7 @@ fn run_until(etcd: &Path, data_dir: &Path, is_done: &dyn Fn() -> bool) -> Result
         }
         cause.finish().or(last)
     });
-    let deadline = Instant::now() + REPLAYS_WITHIN;
+    let deadline = Instant::now() + REPLAY_TIMEOUT;
     while !is_done() {
         if let Ok(Some(status)) = child.0.try_wait() {
             let cause = reader.join().ok().flatten();
@@ -173,7 +182,7 @@ fn run_until(etcd: &Path, data_dir: &Path, is_done: &dyn Fn() -> bool) -> Result
             return Err(not_replayed(format!("etcd exited: {cause}")));
         }
         if Instant::now() > deadline {
-            let seconds = REPLAYS_WITHIN.as_secs();
+            let seconds = REPLAY_TIMEOUT.as_secs();
             return Err(not_replayed(format!(
                 "etcd did not finish within {seconds}s"
             )));
@@ -183,9 +192,9 @@ fn run_until(etcd: &Path, data_dir: &Path, is_done: &dyn Fn() -> bool) -> Result
     Ok(())
 }
 
-struct Running(Child);
+struct KillOnDrop(Child);
 
-impl Drop for Running {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();

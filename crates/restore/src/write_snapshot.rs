@@ -1,21 +1,21 @@
 //! Writes a standalone snapshot with a bumped revision or at a recovery point, for other tools.
 
-use super::database::{changed, write};
+use super::database::{rewrite_pages, write_rewritten_pages};
 use super::error::RestoreError;
 use super::plan::free_bytes;
-use super::settings::Witnesses;
-use super::source::Source;
-use crate::new_cluster::revision_bump::{Bump, Target};
-use crate::place_database::place;
-use crate::point_in_time::roll_forward::later;
-use crate::revision_floor::target;
-use crate::verify::{Proof, prove};
+use super::settings::RevisionSources;
+use super::source::RestoreSource;
+use crate::new_cluster::revision_bump::{BumpTarget, RevisionBump};
+use crate::place_database::clone_or_copy;
+use crate::point_in_time::roll_forward::move_to_recovery_point;
+use crate::revision_floor::choose_bump_target;
+use crate::verify::{VerificationMethod, verify_against_source};
 use disk::durable_file;
-use disk::progress::Monitor;
-use disk::regular_file::LocalFile;
+use disk::progress::ProgressMonitor;
+use disk::regular_file::RegularFile;
 use disk::scratch_file;
-use etcd_file::Part;
-use etcd_file::new_cluster::Changes;
+use etcd_file::FilePrefix;
+use etcd_file::new_cluster::ClusterChanges;
 use etcd_file::snapshot_file::sha256;
 use jiff::Timestamp;
 use repository::directory::Repository;
@@ -24,33 +24,33 @@ use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
 #[derive(Debug, Clone, Serialize)]
-pub struct RaisedSnapshot {
-    #[serde(serialize_with = "lossy")]
+pub struct StandaloneSnapshot {
+    #[serde(serialize_with = "serialize_path_lossy")]
     pub snapshot: PathBuf,
     /// The initial revision of a cluster restored from this snapshot.
     pub revision: i64,
     /// How the source was verified.
-    pub proof: Proof,
+    pub proof: VerificationMethod,
     pub size_bytes: u64,
 }
 
 /// Serializes a path lossily, because JSON strings must be UTF-8.
-fn lossy<S: serde::Serializer>(path: &Path, to: S) -> Result<S::Ok, S::Error> {
+fn serialize_path_lossy<S: serde::Serializer>(path: &Path, to: S) -> Result<S::Ok, S::Error> {
     to.collect_str(&path.display())
 }
 
 /// Writes a complete snapshot of `source` at its recovery point, optionally with a revision bump.
 /// Any tool can restore it without extra flags, and a bump makes watching clients relist. If `out`
 /// is a directory, the file is named after the revision.
-pub fn raise_snapshot(
-    source: &Source,
+pub fn write_standalone_snapshot(
+    source: &RestoreSource,
     out: &Path,
-    bump: Bump,
-    witnesses: &Witnesses,
+    bump: RevisionBump,
+    witnesses: &RevisionSources,
     skip_hash_check: bool,
     now: Timestamp,
-    monitor: &dyn Monitor,
-) -> Result<(RaisedSnapshot, Option<Target>), RestoreError> {
+    monitor: &dyn ProgressMonitor,
+) -> Result<(StandaloneSnapshot, Option<BumpTarget>), RestoreError> {
     if source.trailer.is_none() && !skip_hash_check {
         return Err(RestoreError::NoTrailer {
             path: source.path.clone(),
@@ -74,7 +74,7 @@ pub fn raise_snapshot(
         });
     }
     let facts = source.facts()?;
-    let target = target(bump, &facts, witnesses, now)?;
+    let target = choose_bump_target(bump, &facts, witnesses, now)?;
     let revision = target
         .as_ref()
         .map_or(facts.current_revision, |target| target.revision);
@@ -92,34 +92,34 @@ pub fn raise_snapshot(
     // A killed process may have left a partial file.
     let _ = durable_file::remove_file(partial);
     let made = || {
-        let placed = place(source, partial, monitor)?;
-        let copied = placed.read(source, partial)?;
+        let placed = clone_or_copy(source, partial, monitor)?;
+        let copied = placed.open_reader(source, partial)?;
         let file = &placed.file;
-        let proof = prove(source, &copied, skip_hash_check, dir, monitor)?;
-        let changes = Changes {
+        let proof = verify_against_source(source, &copied, skip_hash_check, dir, monitor)?;
+        let changes = ClusterChanges {
             members: None,
             revision: target.as_ref().map(|target| target.revision),
         };
-        let later = later(source, &copied.file, (file, partial), dir, monitor)?;
+        let later = move_to_recovery_point(source, &copied.file, (file, partial), dir, monitor)?;
         let data = match &later {
             Some(later) => later.data(),
-            None => Part::first(&copied.file, source.data_bytes),
+            None => FilePrefix::new(&copied.file, source.data_bytes),
         };
-        let rewritten = changed(&source.path, &data, &facts, &changes)?;
-        write(file, partial, &rewritten)?;
+        let rewritten = rewrite_pages(&source.path, &data, &facts, &changes)?;
+        write_rewritten_pages(file, partial, &rewritten)?;
         let failed = || RestoreError::io("write", partial);
-        let written = LocalFile::open(partial)?;
+        let written = RegularFile::open(partial)?;
         monitor.step("trailer", rewritten.new_bytes);
         let digest = sha256(&written, rewritten.new_bytes, &mut |bytes| {
             monitor.advance(bytes)
         })
-        .map_err(|failure| RestoreError::failed(partial, failure))?;
+        .map_err(|failure| RestoreError::from_failure(partial, failure))?;
         durable_file::write_at(file, &digest, rewritten.new_bytes).map_err(failed())?;
         durable_file::sync(file).map_err(failed())?;
         durable_file::rename(partial, &out)
             .and_then(|()| durable_file::sync_dir(dir))
             .map_err(RestoreError::io("publish", &out))?;
-        Ok(RaisedSnapshot {
+        Ok(StandaloneSnapshot {
             snapshot: out.clone(),
             revision,
             proof,
@@ -143,15 +143,23 @@ pub struct TemporarySnapshot {
 
 /// Writes a snapshot of `source` at its recovery point into a temporary directory.
 pub fn temporary_snapshot(
-    source: &Source,
-    monitor: &dyn Monitor,
+    source: &RestoreSource,
+    monitor: &dyn ProgressMonitor,
 ) -> Result<TemporarySnapshot, RestoreError> {
     let place = scratch_file::dir();
     let dir = TempDir::with_prefix_in("etcd-lifeboat-", &place);
     let dir = dir.map_err(RestoreError::io("create a directory in", &place))?;
-    let nobody = Witnesses::default();
+    let nobody = RevisionSources::default();
     let now = Timestamp::UNIX_EPOCH;
-    let (made, _) = raise_snapshot(source, dir.path(), Bump::None, &nobody, false, now, monitor)?;
+    let (made, _) = write_standalone_snapshot(
+        source,
+        dir.path(),
+        RevisionBump::None,
+        &nobody,
+        false,
+        now,
+        monitor,
+    )?;
     Ok(TemporarySnapshot {
         path: made.snapshot,
         _dir: dir,

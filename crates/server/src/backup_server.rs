@@ -4,12 +4,12 @@
 use crate::cluster::{backup_watch, node_backup};
 use crate::http::listener;
 #[cfg(feature = "kubernetes")]
-use crate::http::secure::{self, SecureListener};
+use crate::http::secure::{self, SecureListenerConfig};
 use crate::main_loop::MainLoop;
-use crate::plan::Plan;
+use crate::plan::BackupPlan;
 use crate::state::{ServerState, StaticConfig};
 use crate::supervisor;
-use crate::tasks::upgrade_readiness::{self, UpgradeCheck};
+use crate::tasks::upgrade_readiness::{self, UpgradeCheckFn};
 #[cfg(feature = "offsite")]
 use crate::upload::config::UploadConfig;
 #[cfg(all(feature = "kubernetes", feature = "offsite"))]
@@ -18,28 +18,28 @@ use crate::upload::target_watch::TargetWatcher;
 use crate::upload::uploader::Uploader;
 use backup::node::NodeOptions;
 use backup::stop::Stop;
-use disk::Disk;
-use policy::schedule::defrag_window::Window;
+use disk::DiskWatchdog;
+use policy::schedule::defrag_window::DefragWindow;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use tokio::sync::watch;
 
 /// The configuration of a backup server.
-pub struct Options {
+pub struct ServerOptions {
     pub node: NodeOptions,
     pub backup_path: PathBuf,
     /// The initial plan. It changes only with `follow_backup`.
-    pub plan: Plan,
+    pub plan: BackupPlan,
     /// The daily window for automatic defragmentation.
-    pub defragment_between: Option<Window>,
+    pub defragment_between: Option<DefragWindow>,
     /// The address for `/metrics`, `/healthz` and `/readyz`.
     pub listen: SocketAddr,
     /// Runs the upgrade check on a backup directory.
-    pub check_upgrade: UpgradeCheck,
+    pub check_upgrade: UpgradeCheckFn,
     /// Also serves `/metrics` over TLS.
     #[cfg(feature = "kubernetes")]
-    pub secure_listener: Option<SecureListener>,
+    pub secure_listener: Option<SecureListenerConfig>,
     /// The `Backup` resource to take the plan from, for a server in a static pod.
     #[cfg(feature = "kubernetes")]
     pub follow_backup: Option<String>,
@@ -55,7 +55,7 @@ pub struct Options {
 }
 
 /// Runs until `stop` is signaled. The background tasks end with the runtime.
-pub async fn run(options: Options, stop: Stop) {
+pub async fn run(options: ServerOptions, stop: Stop) {
     let plan = watch::Sender::new(options.plan.clone());
     let requests = watch::Sender::new(0);
     let config = StaticConfig {
@@ -65,10 +65,12 @@ pub async fn run(options: Options, stop: Stop) {
     };
     let state = Arc::new(ServerState::new(config, plan.subscribe()));
     let (watched, shown) = (state.clone(), state.clone());
-    supervisor::spawn("backup directory scan", move || watched.clone().watch());
+    supervisor::spawn("backup directory scan", move || {
+        watched.clone().watch_repository()
+    });
     let checked = state.clone();
     supervisor::spawn("upgrade check", move || {
-        upgrade_readiness::watch(checked.clone(), options.check_upgrade)
+        upgrade_readiness::check_periodically(checked.clone(), options.check_upgrade)
     });
     supervisor::spawn("health and metrics endpoint", move || {
         listener::serve(options.listen, shown.clone())
@@ -108,7 +110,7 @@ pub async fn run(options: Options, stop: Stop) {
         is_in_pod: options.is_in_pod(),
         stop,
         requests: requests.subscribe(),
-        disk: Disk::default(),
+        disk: DiskWatchdog::default(),
         hung: Mutex::default(),
         state: state.clone(),
         writes,
@@ -131,7 +133,7 @@ pub async fn run(options: Options, stop: Stop) {
     main_loop.run(plans).await;
 }
 
-impl Options {
+impl ServerOptions {
     fn is_in_pod(&self) -> bool {
         // The kubelet may start a static pod before it knows the API server's Service.
         #[cfg(feature = "kubernetes")]
@@ -147,7 +149,7 @@ impl Options {
     fn follow_target(
         &self,
         wanted: watch::Sender<UploadConfig>,
-    ) -> Option<backup_watch::WithClient> {
+    ) -> Option<backup_watch::ClientTaskSpawner> {
         if !self.follow_offsite_target {
             return None;
         }

@@ -29,12 +29,12 @@ pub mod volume_server;
 #[cfg(feature = "kubernetes")]
 pub use cluster::backup_watch::raise_oom_score;
 #[cfg(feature = "kubernetes")]
-pub use cluster::credential::{Credential, CredentialError};
+pub use cluster::credential::{CredentialError, NodeCredential};
 #[cfg(feature = "kubernetes")]
-pub use http::secure::{CertificateFiles, SecureListener};
-pub use plan::{Plan, Settings};
-pub use tasks::upgrade_readiness::UpgradeCheck;
+pub use http::secure::{CertificateFiles, SecureListenerConfig};
+pub use plan::{BackupPlan, ScheduleSettings};
+pub use tasks::upgrade_readiness::UpgradeCheckFn;
 #[cfg(feature = "offsite")]
 pub use upload::config::{
-    PublicKeys, UploadConfig, UploadPlan, UploadScheduleError, parse_upload_schedule,
+    RecipientKeySource, UploadConfig, UploadPlan, UploadScheduleError, parse_upload_schedule,
 };

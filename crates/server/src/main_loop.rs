@@ -1,33 +1,33 @@
 //! Takes backups on schedule, staggers them across members and retries after failures.
 
-use crate::plan::{ORIGIN, Plan, Settings};
+use crate::plan::{BackupPlan, DEFAULT_ORIGIN, ScheduleSettings};
 use crate::run_failure::{RunFailure, classify};
 use crate::state::ServerState;
-use crate::state::inventory::has_come;
+use crate::state::inventory::has_passed;
 use crate::supervisor;
 use crate::tasks::change_log::{ChangeLogTask, FINAL_FLUSH_TIMEOUT};
 use crate::tasks::defrag::Defragmenter;
-use crate::tasks::scrub::Scrub;
-use backup::node::{NodeOptions, NodeRuns};
+use crate::tasks::scrub::ScrubTask;
+use backup::node::{NodeBackupSettings, NodeOptions};
 use backup::stop::{Stop, UntilStopped};
-use backup::{RunError, RunEvent, RunSettings, Runner};
-use disk::Disk;
-use disk::progress::Silent;
+use backup::{BackupRunError, BackupRunEvent, BackupRunSettings, BackupRunner};
+use disk::DiskWatchdog;
+use disk::progress::NoopMonitor;
 use etcd_client::MemberClient;
 use futures::FutureExt;
 use jiff::Timestamp;
 use policy::failure_reason::Reason;
-use policy::metadata::{Trigger, names_of};
-use policy::quota::usage::warning;
-use policy::retention::tiers::Keep;
+use policy::metadata::{Trigger, join_level_names};
+use policy::quota::usage::quota_warning;
+use policy::retention::tiers::RetentionConfig;
 use policy::schedule::cron;
-use policy::schedule::defrag_window::Window;
-use policy::schedule::scheduler::{Agenda, Next, retry_delay};
+use policy::schedule::defrag_window::DefragWindow;
+use policy::schedule::scheduler::{Scheduler, SchedulerAction, retry_delay};
 use policy::schedule::stagger;
-use repository::directory::{Repository, Seat};
-use repository::logbook::Event;
-use repository::logbook::event::{Failure, short};
-use repository::logbook::file::note_in;
+use repository::directory::{Repository, ServerLock};
+use repository::logbook::LogbookEvent;
+use repository::logbook::event::{FailureEvent, truncate_problem};
+use repository::logbook::file::record_event;
 use std::collections::BTreeSet;
 use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
@@ -45,17 +45,17 @@ pub(crate) struct MainLoop {
     pub(crate) stop: Stop,
     /// Changes when an on-demand backup is requested.
     pub(crate) requests: watch::Receiver<u64>,
-    pub(crate) disk: Disk,
+    pub(crate) disk: DiskWatchdog,
     /// The repositories whose disk hung during their last backup run.
     pub(crate) hung: Mutex<BTreeSet<PathBuf>>,
     pub(crate) state: Arc<ServerState>,
     /// Held during any change to the repository, such as a backup run or a repair.
     pub(crate) writes: Arc<tokio::sync::Mutex<()>>,
     /// The defragmentation window set by the flag.
-    pub(crate) defragment_between: Option<Window>,
+    pub(crate) defragment_between: Option<DefragWindow>,
 }
 
-const SEAT_AGAIN: Duration = Duration::from_secs(5);
+const LOCK_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Waits for a change. Never returns if the sender has been dropped.
 async fn changed<T>(receiver: &mut watch::Receiver<T>) {
@@ -66,18 +66,18 @@ async fn changed<T>(receiver: &mut watch::Receiver<T>) {
 
 impl MainLoop {
     /// Follows the current plan until the server is stopped.
-    pub(crate) async fn run(&self, mut plan: watch::Receiver<Plan>) {
+    pub(crate) async fn run(&self, mut plan: watch::Receiver<BackupPlan>) {
         let mut seat = None;
         let mut requests = self.requests.clone();
         while !self.stop.wanted() {
             let current = plan.borrow_and_update().clone();
             match current {
-                Plan::On(settings) => {
-                    let scrub = Scrub {
+                BackupPlan::On(settings) => {
+                    let scrub = ScrubTask {
                         backup_path: &self.backup_path,
                         stop: &self.stop,
-                        is_ours: &|| self.state.reports(),
-                        on_read: &|| self.state.look_again(),
+                        is_ours: &|| self.state.is_active(),
+                        on_read: &|| self.state.request_scan(),
                         writes: &self.writes,
                         max_bytes_per_s: self.node.max_bytes_per_s,
                     };
@@ -100,7 +100,7 @@ impl MainLoop {
                         zone: &settings.zone,
                     };
                     tokio::select! {
-                        () = self.follow(&settings, &mut plan, &mut requests, &mut seat) => {}
+                        () = self.run_schedule(&settings, &mut plan, &mut requests, &mut seat) => {}
                         () = supervisor::supervise("backup scrub", || scrub.run()) => {}
                         () = &mut logging => {}
                         () = supervisor::supervise("defragmentation", || defragmenter.run()) => {}
@@ -108,17 +108,17 @@ impl MainLoop {
                     change_log.finish.notify_one();
                     let _ = tokio::time::timeout(FINAL_FLUSH_TIMEOUT, logging).await;
                 }
-                Plan::Reading => tokio::select! {
+                BackupPlan::Reading => tokio::select! {
                     () = self.stop.wait() => {}
                     () = changed(&mut plan) => {}
                 },
-                Plan::Off(why) => {
+                BackupPlan::Off(why) => {
                     seat = None;
                     tracing::info!("not taking backups: {why}");
                     tokio::select! {
                         () = self.stop.wait() => {}
                         () = changed(&mut plan) => {}
-                        () = self.watch_seat() => {}
+                        () = self.watch_server_lock() => {}
                     }
                 }
             }
@@ -127,28 +127,28 @@ impl MainLoop {
     }
 
     /// Polls the server lock, so that this server stops reporting while another one holds it.
-    async fn watch_seat(&self) {
+    async fn watch_server_lock(&self) {
         loop {
             let path = self.backup_path.clone();
-            let asking = move || Seat::is_taken(&path);
+            let asking = move || ServerLock::is_held(&path);
             let is_taken = self.disk.run("opening the backup directory", asking).await;
             self.state.set_standby(matches!(is_taken, Ok(Ok(true))));
-            tokio::time::sleep(SEAT_AGAIN).await;
+            tokio::time::sleep(LOCK_POLL_INTERVAL).await;
         }
     }
 
     /// Waits for the server lock, which keeps two servers from doubling the load on etcd. Returns
     /// `None` on a stop signal or a disk error; the backup run reports disk errors.
-    async fn take_seat(&self) -> Option<Seat> {
+    async fn acquire_server_lock(&self) -> Option<ServerLock> {
         let mut reported = false;
         // The claim is held until this server acquires the lock.
         let mut claim = None;
         while !self.stop.wanted() {
             let path = self.backup_path.clone();
             let is_in_pod = self.is_in_pod;
-            let taking = move || match !is_in_pod && Seat::is_claimed(&path)? {
+            let taking = move || match !is_in_pod && ServerLock::is_claimed(&path)? {
                 true => Ok(None),
-                false => Seat::take(&path),
+                false => ServerLock::try_acquire(&path),
             };
             let taken = self.disk.run("opening the backup directory", taking).await;
             match taken {
@@ -168,14 +168,14 @@ impl MainLoop {
                     }
                     if self.is_in_pod && claim.is_none() {
                         let path = self.backup_path.clone();
-                        let claiming = move || Seat::claim(&path);
+                        let claiming = move || ServerLock::claim(&path);
                         let claimed = self
                             .disk
                             .run("opening the backup directory", claiming)
                             .await;
                         claim = claimed.ok().and_then(Result::ok).flatten();
                     }
-                    self.stop.sleep(SEAT_AGAIN).await;
+                    self.stop.sleep(LOCK_POLL_INTERVAL).await;
                 }
                 Ok(Err(error)) => {
                     tracing::warn!(
@@ -198,50 +198,50 @@ impl MainLoop {
             return false;
         }
         let path = self.backup_path.clone();
-        let asking = move || Seat::is_claimed(&path);
+        let asking = move || ServerLock::is_claimed(&path);
         let asked = self.disk.run("opening the backup directory", asking).await;
         matches!(asked, Ok(Ok(true)))
     }
 
     /// Waits until a server in a pod claims the server lock.
-    async fn claimed_by_pod(&self) {
+    async fn wait_for_pod_claim(&self) {
         while !self.is_claimed_by_pod().await {
-            tokio::time::sleep(SEAT_AGAIN).await;
+            tokio::time::sleep(LOCK_POLL_INTERVAL).await;
         }
     }
 
     /// Acquires the server lock unless it is already held. Returns `false` if the plan has changed:
     /// the wait can take days, and an outdated retention policy must not delete backups.
-    async fn take_missing_seat(
+    async fn ensure_server_lock(
         &self,
-        seat: &mut Option<Seat>,
-        plan: &watch::Receiver<Plan>,
+        seat: &mut Option<ServerLock>,
+        plan: &watch::Receiver<BackupPlan>,
     ) -> bool {
         if seat.is_none() {
-            *seat = self.take_seat().await;
+            *seat = self.acquire_server_lock().await;
         }
         !plan.has_changed().unwrap_or(false)
     }
 
     /// Takes backups according to `settings` until the plan changes.
-    async fn follow(
+    async fn run_schedule(
         &self,
-        settings: &Settings,
-        plan: &mut watch::Receiver<Plan>,
+        settings: &ScheduleSettings,
+        plan: &mut watch::Receiver<BackupPlan>,
         requests: &mut watch::Receiver<u64>,
-        seat: &mut Option<Seat>,
+        seat: &mut Option<ServerLock>,
     ) {
-        if !self.take_missing_seat(seat, plan).await {
+        if !self.ensure_server_lock(seat, plan).await {
             return;
         }
-        let Settings {
+        let ScheduleSettings {
             schedule_text,
             schedule,
             zone,
             keep,
         } = settings;
         let keep = *keep;
-        let mut agenda = Agenda::new(schedule.clone(), zone.clone(), Timestamp::now());
+        let mut agenda = Scheduler::new(schedule.clone(), zone.clone(), Timestamp::now());
         tracing::info!(
             schedule = schedule_text,
             timezone = zone.iana_name(),
@@ -249,45 +249,45 @@ impl MainLoop {
             next_due = agenda.next_due().map(tracing::field::display),
             "started"
         );
-        if let Some(warning) = cron::unexpected(schedule_text) {
+        if let Some(warning) = cron::surprising_schedule_warning(schedule_text) {
             tracing::warn!("schedule {warning}");
         }
-        if self.missed(&agenda).await {
+        if self.missed_scheduled_run(&agenda).await {
             tracing::info!("no up-to-date scheduled backup found; taking one now");
-            self.run_all(&mut agenda, Trigger::CatchUp, keep, plan)
+            self.back_up_all_instances(&mut agenda, Trigger::CatchUp, keep, plan)
                 .await;
         }
         while !self.stop.wanted() && !plan.has_changed().unwrap_or(false) {
-            match agenda.ask(Timestamp::now()) {
-                Next::Run(_) => {
+            match agenda.poll(Timestamp::now()) {
+                SchedulerAction::Run(_) => {
                     // After failures the next run is due immediately, so check for a claim here
                     // too.
                     if self.is_claimed_by_pod().await {
                         *seat = None;
                         return;
                     }
-                    if !self.take_missing_seat(seat, plan).await {
+                    if !self.ensure_server_lock(seat, plan).await {
                         return;
                     }
-                    self.run_all(&mut agenda, Trigger::Schedule, keep, plan)
+                    self.back_up_all_instances(&mut agenda, Trigger::Schedule, keep, plan)
                         .await;
                 }
-                Next::Wait(duration) => tokio::select! {
+                SchedulerAction::Wait(duration) => tokio::select! {
                     () = self.stop.sleep(duration) => {}
                     () = changed(plan) => return,
-                    () = self.claimed_by_pod() => {
+                    () = self.wait_for_pod_claim() => {
                         *seat = None;
                         return;
                     }
                     () = changed(requests) => {
-                        if !self.take_missing_seat(seat, plan).await {
+                        if !self.ensure_server_lock(seat, plan).await {
                             return;
                         }
                         tracing::info!("taking an on-demand backup");
-                        self.run_all(&mut agenda, Trigger::Request, keep, plan).await;
+                        self.back_up_all_instances(&mut agenda, Trigger::Request, keep, plan).await;
                     }
                 },
-                Next::Never => {
+                SchedulerAction::Never => {
                     tracing::error!("the schedule has no future runs; idling until stopped");
                     tokio::select! {
                         () = self.stop.wait() => {}
@@ -300,52 +300,60 @@ impl MainLoop {
 
     /// Returns whether a backup was due while the server was stopped. Disk errors are left for the
     /// backup run to report.
-    async fn missed(&self, agenda: &Agenda) -> bool {
+    async fn missed_scheduled_run(&self, agenda: &Scheduler) -> bool {
         let path = self.backup_path.clone();
         let looking = move || {
-            let entries = Repository::open_own(&path).and_then(|all| all.local_entries());
+            let entries = Repository::open_as_owner(&path).and_then(|all| all.local_entries());
             let own = entries.ok()?.into_iter().filter_map(|entry| {
-                let record = entry.record().filter(|record| record.origin == ORIGIN);
+                let record = entry
+                    .metadata()
+                    .filter(|record| record.origin == DEFAULT_ORIGIN);
                 let started_at = record.map(|record| record.started_at);
-                started_at.filter(|at| has_come(*at, Timestamp::now()))
+                started_at.filter(|at| has_passed(*at, Timestamp::now()))
             });
             own.max()
         };
         let newest = self.disk.run("reading the backup directory", looking).await;
-        agenda.missed(newest.ok().flatten(), Timestamp::now())
+        agenda.has_missed_run(newest.ok().flatten(), Timestamp::now())
     }
 
     /// Backs up each etcd instance on the node in turn. A plan change interrupts waiting, but not a
     /// backup in progress.
-    async fn run_all(
+    async fn back_up_all_instances(
         &self,
-        agenda: &mut Agenda,
+        agenda: &mut Scheduler,
         trigger: Trigger,
-        keep: Keep,
-        plan: &watch::Receiver<Plan>,
+        keep: RetentionConfig,
+        plan: &watch::Receiver<BackupPlan>,
     ) {
-        let others = self.take_turn_and_run(agenda, trigger, keep, plan).await;
+        let others = self
+            .back_up_main_instance(agenda, trigger, keep, plan)
+            .await;
         let Some(others) = others.filter(|_| !plan.has_changed().unwrap_or(false)) else {
             return;
         };
         let names = others
             .iter()
             .map(|other| other.etcd.clone().unwrap_or_default());
-        self.state.others_are(&names.collect());
+        self.state.retain_additional_instances(&names.collect());
         for settings in others {
-            self.run_other(settings, keep).await;
+            self.back_up_additional_instance(settings, keep).await;
         }
     }
 
     /// Backs up an additional etcd instance into its own repository. A failure is not retried until
     /// the next scheduled run, so that it cannot delay backups of the main instance.
-    async fn run_other(&self, settings: RunSettings, keep: Keep) {
+    async fn back_up_additional_instance(
+        &self,
+        settings: BackupRunSettings,
+        keep: RetentionConfig,
+    ) {
         // Skip tiered retention. Data such as Events expires after an hour, so hourly backups would
         // share nothing and take space from the main instance's backups.
-        let keep = Keep::newest(keep.policy);
+        let keep = RetentionConfig::without_tiers(keep.policy);
         let name = settings.etcd.clone().unwrap_or_default();
-        let path = Repository::of_other_etcd(&self.backup_path, &name);
-        let made = self.run_in(&path, &settings, keep).await;
+        let path = Repository::additional_etcd_root(&self.backup_path, &name);
+        let made = self.back_up_into(&path, &settings, keep).await;
         if self.stop.wanted() {
             return;
         }
@@ -357,25 +365,25 @@ impl MainLoop {
             );
             error.to_string()
         });
-        self.state.other_ended(&name, problem);
+        self.state.record_additional_run(&name, problem);
     }
 
     /// Backs up the main etcd instance, retrying until it succeeds or the next run is due. Returns
     /// the node's additional etcd instances if its configuration files could be read.
-    async fn take_turn_and_run(
+    async fn back_up_main_instance(
         &self,
-        agenda: &mut Agenda,
+        agenda: &mut Scheduler,
         trigger: Trigger,
-        keep: Keep,
-        plan: &watch::Receiver<Plan>,
-    ) -> Option<Vec<RunSettings>> {
+        keep: RetentionConfig,
+        plan: &watch::Receiver<BackupPlan>,
+    ) -> Option<Vec<BackupRunSettings>> {
         let mut plan = plan.clone();
         let period = agenda.period(Timestamp::now());
         // The first attempt uses this result. A retry rereads the node's files, which may have
         // caused the failure.
         let node = self.discover(trigger.clone()).await;
         let delay = match &node {
-            Ok(node) => self.turn(node, period).await,
+            Ok(node) => self.stagger_delay(node, period).await,
             Err(_) => Duration::ZERO,
         };
         let mut found = Some(node);
@@ -387,13 +395,13 @@ impl MainLoop {
             tokio::select! {
                 () = self.stop.sleep(delay) => {}
                 () = changed(&mut plan) => return None,
-                () = self.claimed_by_pod() => return None,
+                () = self.wait_for_pod_claim() => return None,
             }
         }
         let mut others = None;
         let mut failures = 0;
         while !self.stop.wanted() {
-            self.state.attempt(Timestamp::now());
+            self.state.record_attempt(Timestamp::now());
             let node = match found.take() {
                 Some(node) => node,
                 None => self.discover(trigger.clone()).await,
@@ -404,13 +412,13 @@ impl MainLoop {
                     self.run_once(node, keep).await
                 }
                 Err(failed) => {
-                    self.log(&failed).await;
+                    self.record_discovery_failure(&failed).await;
                     Err(failed)
                 }
             };
             match made {
                 Ok(()) => {
-                    self.state.success();
+                    self.state.record_success();
                     return others;
                 }
                 Err(_) if self.stop.wanted() => return None,
@@ -423,7 +431,7 @@ impl MainLoop {
                         reason = reason.name(),
                         "backup failed: {problem}; will retry at the next scheduled time"
                     );
-                    self.state.failure(reason, problem);
+                    self.state.record_failure(reason, problem);
                     return others;
                 }
                 Err(RunFailure {
@@ -443,12 +451,12 @@ impl MainLoop {
                         // the kubectl plugin.
                         tracing::warn!("{problem}; waiting for etcd to appear");
                     }
-                    self.state.failure(reason, problem);
+                    self.state.record_failure(reason, problem);
                     tokio::select! {
                         () = self.stop.sleep(retry) => {}
                         () = changed(&mut plan) => return None,
                         // The pod may have certificates that work.
-                        () = self.claimed_by_pod() => return None,
+                        () = self.wait_for_pod_claim() => return None,
                     }
                     // The next run takes over with a new failure count.
                     if agenda.next_due().is_some_and(|due| due <= Timestamp::now()) {
@@ -461,7 +469,7 @@ impl MainLoop {
     }
 
     /// Returns how long to delay this member's backup to stagger it with the other members.
-    async fn turn(&self, node: &NodeRuns, period: Duration) -> Duration {
+    async fn stagger_delay(&self, node: &NodeBackupSettings, period: Duration) -> Duration {
         // The run queries the member again, because the leader may change during the delay.
         let known = async {
             let member = MemberClient::connect(&node.main.connection).await.ok()?;
@@ -475,7 +483,7 @@ impl MainLoop {
                 .filter(|peer| !peer.learner)
                 .map(|peer| peer.id)
                 .collect();
-            Some(stagger::delay(
+            Some(stagger::start_delay(
                 &voters,
                 status.member_id,
                 status.leader,
@@ -491,11 +499,11 @@ impl MainLoop {
     }
 
     /// Discovers the node's etcd instances from its configuration files.
-    async fn discover(&self, trigger: Trigger) -> Result<NodeRuns, RunFailure> {
+    async fn discover(&self, trigger: Trigger) -> Result<NodeBackupSettings, RunFailure> {
         let node = self.node.clone();
-        let reading = move || node.runs(ORIGIN, trigger);
+        let reading = move || node.backup_settings(DEFAULT_ORIGIN, trigger);
         let read = self.disk.run("reading the node's files", reading).await;
-        let read = read.map_err(RunError::DiskHangs)?;
+        let read = read.map_err(BackupRunError::DiskHangs)?;
         read.map_err(|problem| RunFailure {
             reason: problem.reason,
             problem: problem.short,
@@ -504,25 +512,29 @@ impl MainLoop {
     }
 
     /// Records a discovery failure in the logbook. A backup run records its own failures.
-    async fn log(&self, failed: &RunFailure) {
+    async fn record_discovery_failure(&self, failed: &RunFailure) {
         // A node without etcd has no backups, so it needs no logbook.
         if failed.reason == Reason::NoEtcd {
             return;
         }
-        let event = Event::Failure(Failure {
+        let event = LogbookEvent::Failure(FailureEvent {
             reason: failed.reason.name().into(),
-            problem: short(&failed.problem),
+            problem: truncate_problem(&failed.problem),
         });
         let path = self.backup_path.clone();
-        let writing = move || note_in(&path, event);
+        let writing = move || record_event(&path, event);
         if let Ok(Some(problem)) = self.disk.run("writing the logbook", writing).await {
             tracing::warn!("{problem}");
         }
     }
 
-    async fn run_once(&self, mut node: NodeRuns, keep: Keep) -> Result<(), RunFailure> {
+    async fn run_once(
+        &self,
+        mut node: NodeBackupSettings,
+        keep: RetentionConfig,
+    ) -> Result<(), RunFailure> {
         node.main.source = self.state.source.borrow().clone().or(node.main.source);
-        let made = self.run_in(&self.backup_path, &node.main, keep).await;
+        let made = self.back_up_into(&self.backup_path, &node.main, keep).await;
         made.map_err(|error| classify(error, node.is_guessed))
     }
 
@@ -531,36 +543,36 @@ impl MainLoop {
     }
 
     /// Takes a backup in the repository at `path`.
-    async fn run_in(
+    async fn back_up_into(
         &self,
         path: &Path,
-        settings: &RunSettings,
-        keep: Keep,
-    ) -> Result<(), RunError> {
+        settings: &BackupRunSettings,
+        keep: RetentionConfig,
+    ) -> Result<(), BackupRunError> {
         let root = path.to_path_buf();
         let opening = move || Repository::create(&root);
         let repository = self.disk.run("opening the backup directory", opening).await;
         let repository = repository
-            .map_err(RunError::DiskHangs)?
-            .map_err(RunError::Repository)?;
+            .map_err(BackupRunError::DiskHangs)?
+            .map_err(BackupRunError::Repository)?;
         let state = self.state.clone();
-        let runner = Runner {
+        let runner = BackupRunner {
             repository,
             has_hung: self.hung().contains(path),
             disk: self.disk.clone(),
             now: Timestamp::now,
-            monitor: Arc::new(UntilStopped(self.stop.clone(), Silent)),
-            on_event: Arc::new(move |event: RunEvent| state.record_event(&event)),
+            monitor: Arc::new(UntilStopped(self.stop.clone(), NoopMonitor)),
+            on_event: Arc::new(move |event: BackupRunEvent| state.record_event(&event)),
         };
         let _turn = tokio::select! {
             turn = self.writes.lock() => turn,
-            () = self.stop.wait() => return Err(RunError::Stopped),
+            () = self.stop.wait() => return Err(BackupRunError::Stopped),
         };
         let run = AssertUnwindSafe(self.stop.or_end(runner.run(settings, keep)));
-        let made = run.catch_unwind().await.unwrap_or(Err(RunError::Bug));
+        let made = run.catch_unwind().await.unwrap_or(Err(BackupRunError::Bug));
         match &made {
             Ok(_) => self.hung().remove(path),
-            Err(RunError::DiskHangs(_)) => self.hung().insert(path.into()),
+            Err(BackupRunError::DiskHangs(_)) => self.hung().insert(path.into()),
             Err(_) => false,
         };
         let made = made?;
@@ -573,11 +585,11 @@ impl MainLoop {
             written_bytes = record.written_on_disk_bytes(),
             source = record.source.name(),
             source_reason = record.source_reason,
-            verified = names_of(&record.verified, ","),
+            verified = join_level_names(&record.verified, ","),
             took_ms = record.took_ms.values().sum::<u64>(),
             "backup completed"
         );
-        let space = warning(
+        let space = quota_warning(
             record.snapshot.size_bytes,
             record.space.as_ref(),
             Timestamp::now(),

@@ -1,16 +1,16 @@
 //! Defines the backup schedule and retention policy, which come from flags or a `Backup` resource.
 
 use jiff::tz::TimeZone;
-use policy::retention::tiers::Keep;
+use policy::retention::tiers::RetentionConfig;
 use policy::schedule::cron::Schedule;
 
 /// The origin of the backups that a server takes on its own schedule.
-pub(crate) const ORIGIN: &str = "default";
+pub(crate) const DEFAULT_ORIGIN: &str = "default";
 
 /// Whether and how the server currently takes backups.
 #[derive(Debug, Clone)]
-pub enum Plan {
-    On(Settings),
+pub enum BackupPlan {
+    On(ScheduleSettings),
     /// Backups are disabled for the given reason.
     Off(String),
     /// The configuration has not been read yet.
@@ -19,32 +19,32 @@ pub enum Plan {
 
 /// The backup schedule and retention policy.
 #[derive(Debug, Clone)]
-pub struct Settings {
+pub struct ScheduleSettings {
     /// The schedule as the user wrote it.
     pub schedule_text: String,
     pub schedule: Schedule,
     pub zone: TimeZone,
-    pub keep: Keep,
+    pub keep: RetentionConfig,
 }
 
-impl Plan {
-    pub(crate) fn settings(&self) -> Option<&Settings> {
+impl BackupPlan {
+    pub(crate) fn settings(&self) -> Option<&ScheduleSettings> {
         match self {
-            Plan::On(settings) => Some(settings),
-            Plan::Off(_) | Plan::Reading => None,
+            BackupPlan::On(settings) => Some(settings),
+            BackupPlan::Off(_) | BackupPlan::Reading => None,
         }
     }
 
     /// Returns whether the plans are equivalent. Sending a new plan restarts the scheduler.
     #[cfg_attr(not(feature = "kubernetes"), allow(dead_code))]
-    pub(crate) fn is_same(&self, other: &Plan) -> bool {
+    pub(crate) fn is_equivalent(&self, other: &BackupPlan) -> bool {
         match (self, other) {
-            (Plan::On(one), Plan::On(other)) => {
+            (BackupPlan::On(one), BackupPlan::On(other)) => {
                 one.schedule_text == other.schedule_text
                     && one.zone == other.zone
                     && one.keep == other.keep
             }
-            (Plan::Off(one), Plan::Off(other)) => one == other,
+            (BackupPlan::Off(one), BackupPlan::Off(other)) => one == other,
             _ => false,
         }
     }

@@ -1,6 +1,6 @@
 //! Classifies the error of a failed backup run.
 
-use backup::RunError;
+use backup::BackupRunError;
 use etcd_client::MemberError;
 use policy::failure_reason::Reason;
 
@@ -14,21 +14,21 @@ pub(super) struct RunFailure {
     pub(super) waits_for_the_next_run: bool,
 }
 
-impl From<RunError> for RunFailure {
-    fn from(error: RunError) -> Self {
+impl From<BackupRunError> for RunFailure {
+    fn from(error: BackupRunError) -> Self {
         RunFailure {
             reason: error.reason(),
             problem: error.to_string(),
-            waits_for_the_next_run: error.waits_for_the_next_run(),
+            waits_for_the_next_run: error.should_skip_retry(),
         }
     }
 }
 
 /// Classifies `error`. `guessed` means that no configuration file specifies an endpoint. The node
 /// is considered to have no etcd only if the default endpoint also refuses the connection.
-pub(super) fn classify(error: RunError, guessed: bool) -> RunFailure {
+pub(super) fn classify(error: BackupRunError, guessed: bool) -> RunFailure {
     let (reason, problem) = match error {
-        RunError::Member(MemberError::Dial {
+        BackupRunError::Member(MemberError::Dial {
             refused: true,
             endpoint,
             ..
@@ -39,7 +39,7 @@ pub(super) fn classify(error: RunError, guessed: bool) -> RunFailure {
                  listening on {endpoint}"
             ),
         ),
-        RunError::Member(problem) if guessed => (
+        BackupRunError::Member(problem) if guessed => (
             Reason::Node,
             format!(
                 "cannot locate etcd: no configuration file on this node specifies an \

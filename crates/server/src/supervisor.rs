@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 
 /// Keeps a recurring panic from flooding the log.
-const AGAIN_AFTER: Duration = Duration::from_secs(30);
+const RESTART_DELAY: Duration = Duration::from_secs(30);
 
 /// Spawns `work` as a supervised task.
 pub(crate) fn spawn<F: Future<Output = ()> + Send + 'static>(
@@ -24,24 +24,24 @@ pub(crate) async fn supervise<F: Future<Output = ()>>(
 ) {
     loop {
         let once = async {
-            fail_in_test(what).await;
+            inject_test_panic(what).await;
             work().await
         };
         if AssertUnwindSafe(once).catch_unwind().await.is_ok() {
             return;
         }
         tracing::error!(
-            retry_s = AGAIN_AFTER.as_secs(),
+            retry_s = RESTART_DELAY.as_secs(),
             "background task \"{what}\" crashed and will be restarted; backups are not \
              affected. This is a bug; please report it and include the preceding log lines"
         );
-        tokio::time::sleep(AGAIN_AFTER).await;
+        tokio::time::sleep(RESTART_DELAY).await;
     }
 }
 
 /// Lets a test make every supervised task panic. Has no effect in release builds.
 #[allow(clippy::panic)]
-async fn fail_in_test(_what: &str) {
+async fn inject_test_panic(_what: &str) {
     #[cfg(debug_assertions)]
     if std::env::var_os("LIFEBOAT_TEST_BUG_BESIDE_BACKUPS").is_some() {
         panic!("a test wants {_what} to fail");

@@ -3,14 +3,14 @@
 use crate::cluster::node_backup::{in_cluster_client, newest_entries};
 use crate::cluster::volume_status;
 use crate::supervisor;
-use crate::tasks::scrub::Scrub;
+use crate::tasks::scrub::ScrubTask;
 use backup::stop::{Stop, UntilStopped};
 use cluster_api::resources::VolumeStatus;
-use disk::progress::{Monitor, Silent};
+use disk::progress::{NoopMonitor, ProgressMonitor};
 use jiff::Timestamp;
-use policy::retention::rules::Policy;
+use policy::retention::rules::RetentionLimit;
 use repository::directory::Repository;
-use repository::transfer::volume::{Copied, copy_new};
+use repository::transfer::volume::{VolumeCopyOutcome, copy_new_backups};
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -25,12 +25,12 @@ const RETRY_DELAY: Duration = Duration::from_secs(60);
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
-pub struct Options {
+pub struct VolumeServerOptions {
     /// The backup directory on the node's disk.
     pub backup_path: PathBuf,
     pub volume_path: PathBuf,
     /// The retention policy for the volume.
-    pub policy: Policy,
+    pub policy: RetentionLimit,
     /// The node whose `NodeBackup` receives the status.
     pub node_name: Option<String>,
     /// Whether to copy the existing backups and return.
@@ -38,24 +38,24 @@ pub struct Options {
 }
 
 #[derive(Debug)]
-pub enum Outcome {
+pub enum VolumeServerOutcome {
     Done,
-    /// The single pass that [`Options::once`] requests failed. The error has been logged.
+    /// The single pass that [`VolumeServerOptions::once`] requests failed. The error has been logged.
     CopyFailed,
 }
 
 /// The thread that copies backups panicked or was canceled.
 #[derive(Debug, thiserror::Error)]
 #[error("the task that copies backups to the volume terminated unexpectedly")]
-pub struct Interrupted(#[source] tokio::task::JoinError);
+pub struct VolumeCopyInterrupted(#[source] tokio::task::JoinError);
 
 /// Counts progress callbacks, to tell a slow copy from a stalled one.
-struct Progress {
-    until_stopped: UntilStopped<Silent>,
+struct CopyProgress {
+    until_stopped: UntilStopped<NoopMonitor>,
     steps: Arc<AtomicU64>,
 }
 
-impl Monitor for Progress {
+impl ProgressMonitor for CopyProgress {
     fn step(&self, name: &'static str, total_bytes: u64) {
         self.until_stopped.step(name, total_bytes);
     }
@@ -67,7 +67,10 @@ impl Monitor for Progress {
 }
 
 /// Runs until `stop` is signaled, or until one pass has ended if `once` is set.
-pub async fn run(options: &Options, stop: Stop) -> Result<Outcome, Interrupted> {
+pub async fn run(
+    options: &VolumeServerOptions,
+    stop: Stop,
+) -> Result<VolumeServerOutcome, VolumeCopyInterrupted> {
     let report = watch::Sender::new(VolumeStatus::default());
     if let (Some(node), Some(client)) = (&options.node_name, in_cluster_client()) {
         let (node, report) = (node.clone(), report.subscribe());
@@ -81,7 +84,7 @@ pub async fn run(options: &Options, stop: Stop) -> Result<Outcome, Interrupted> 
         "started"
     );
     let writes = Mutex::new(());
-    let scrub = Scrub {
+    let scrub = ScrubTask {
         backup_path: &options.volume_path,
         stop: &stop,
         is_ours: &|| true,
@@ -91,17 +94,17 @@ pub async fn run(options: &Options, stop: Stop) -> Result<Outcome, Interrupted> 
     };
     tokio::select! {
         outcome = copy_all(options, &stop, &writes, &report) => outcome,
-        () = scrub.run() => Ok(Outcome::Done),
+        () = scrub.run() => Ok(VolumeServerOutcome::Done),
     }
 }
 
 /// Copies new backups until the server is stopped.
 async fn copy_all(
-    options: &Options,
+    options: &VolumeServerOptions,
     stop: &Stop,
     writes: &Mutex<()>,
     report: &watch::Sender<VolumeStatus>,
-) -> Result<Outcome, Interrupted> {
+) -> Result<VolumeServerOutcome, VolumeCopyInterrupted> {
     let mut reported = String::new();
     while !stop.wanted() {
         let turn = tokio::select! {
@@ -111,8 +114,8 @@ async fn copy_all(
         let (from, to) = (options.backup_path.clone(), options.volume_path.clone());
         let policy = options.policy;
         let steps = Arc::new(AtomicU64::new(0));
-        let monitor = Progress {
-            until_stopped: UntilStopped(stop.clone(), Silent),
+        let monitor = CopyProgress {
+            until_stopped: UntilStopped(stop.clone(), NoopMonitor),
             steps: steps.clone(),
         };
         let copying = tokio::task::spawn_blocking(move || {
@@ -120,7 +123,7 @@ async fn copy_all(
             (copied, read_status(&to))
         });
         let ended = tokio::select! {
-            ended = copying => ended.map_err(Interrupted)?,
+            ended = copying => ended.map_err(VolumeCopyInterrupted)?,
             () = stop.wait() => break,
             () = report_progress(&options.volume_path, &steps, &reported, report) => break,
         };
@@ -128,7 +131,7 @@ async fn copy_all(
         let (copied, mut status) = ended;
         let problem = copied.as_ref().err().cloned();
         if let Ok(copied) = &copied {
-            log(copied);
+            log_copy_result(copied);
         }
         if let Some(problem) = &problem
             && *problem != reported
@@ -140,9 +143,9 @@ async fn copy_all(
         report.send_replace(status);
         if options.once {
             return Ok(if reported.is_empty() {
-                Outcome::Done
+                VolumeServerOutcome::Done
             } else {
-                Outcome::CopyFailed
+                VolumeServerOutcome::CopyFailed
             });
         }
         stop.sleep(if reported.is_empty() {
@@ -153,7 +156,7 @@ async fn copy_all(
         .await;
     }
     tracing::info!("stopped");
-    Ok(Outcome::Done)
+    Ok(VolumeServerOutcome::Done)
 }
 
 /// Reports the volume's status for as long as the copy makes progress. Never returns. `problem` is
@@ -183,17 +186,22 @@ async fn report_progress(
     }
 }
 
-fn copy(from: &Path, to: &Path, policy: Policy, monitor: &dyn Monitor) -> Result<Copied, String> {
+fn copy(
+    from: &Path,
+    to: &Path,
+    policy: RetentionLimit,
+    monitor: &dyn ProgressMonitor,
+) -> Result<VolumeCopyOutcome, String> {
     let from = match Repository::open(from) {
         Ok(from) => from,
         // The backup server's first run creates the directory.
-        Err(_) if !from.exists() => return Ok(Copied::default()),
+        Err(_) if !from.exists() => return Ok(VolumeCopyOutcome::default()),
         Err(error) => return Err(error.to_string()),
     };
-    copy_new(&from, to, policy, monitor).map_err(|error| error.to_string())
+    copy_new_backups(&from, to, policy, monitor).map_err(|error| error.to_string())
 }
 
-fn log(copied: &Copied) {
+fn log_copy_result(copied: &VolumeCopyOutcome) {
     for name in &copied.copied {
         tracing::info!(backup = name, "backup copied to the volume and verified");
     }
@@ -209,7 +217,7 @@ fn read_status(volume: &Path) -> VolumeStatus {
     let entries = Repository::open(volume).and_then(|all| all.entries());
     let entries = entries.unwrap_or_default();
     let problem = entries.iter().find_map(|entry| {
-        let damage = entry.record()?.damage.as_ref()?;
+        let damage = entry.metadata()?.damage.as_ref()?;
         let name = &entry.name;
         Some(format!(
             "backup {name} on the volume is corrupt: {damage}. It no longer counts as a verified \

@@ -1,6 +1,6 @@
 //! Runs Azurite, Microsoft's Azure Blob Storage emulator, on loopback.
 
-use crate::http_server::Request;
+use crate::http_server::ReceivedRequest;
 use crate::requirement::skip;
 use ring::hmac;
 use std::path::Path;
@@ -55,9 +55,9 @@ impl Azurite {
         let server = Azurite { process, address };
         let create = format!(
             "PUT /{ACCOUNT}/{CONTAINER}?restype=container&{}",
-            server.shared_access()
+            server.sas_token()
         );
-        let created = Request::ask(
+        let created = ReceivedRequest::send_raw(
             &server.address,
             &create,
             &format!("x-ms-version: {VERSION}\r\n"),
@@ -84,13 +84,13 @@ impl Azurite {
     /// Returns a shared access signature with all permissions, valid for an hour:
     /// <https://learn.microsoft.com/rest/api/storageservices/create-account-sas>
     #[must_use]
-    pub fn shared_access(&self) -> String {
-        self.shared_access_for("rwdlac")
+    pub fn sas_token(&self) -> String {
+        self.sas_token_with("rwdlac")
     }
 
     /// Returns a signature with the given permissions, such as `lc` for list and create.
     #[must_use]
-    pub fn shared_access_for(&self, rights: &str) -> String {
+    pub fn sas_token_with(&self, rights: &str) -> String {
         let (services, types) = ("b", "sco");
         let expires = in_an_hour();
         let text =

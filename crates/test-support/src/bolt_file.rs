@@ -8,16 +8,16 @@ use ring::digest::{SHA256, digest};
 use std::collections::BTreeMap;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Node {
+pub enum BoltNode {
     Value(Vec<u8>),
-    Bucket(Tree),
+    Bucket(BoltTree),
 }
 
 /// The elements of a bucket, by key.
-pub type Tree = BTreeMap<Vec<u8>, Node>;
+pub type BoltTree = BTreeMap<Vec<u8>, BoltNode>;
 
 #[derive(Debug, Clone)]
-pub struct Options {
+pub struct BoltFileOptions {
     /// Page size, in bytes.
     pub page_size: usize,
     /// As on s390x.
@@ -34,9 +34,9 @@ pub struct Options {
     pub txid: u64,
 }
 
-impl Default for Options {
+impl Default for BoltFileOptions {
     fn default() -> Self {
-        Options {
+        BoltFileOptions {
             page_size: 4096,
             big_endian: false,
             inline: true,
@@ -51,11 +51,11 @@ impl Default for Options {
 /// Builds a bucket of plain values.
 pub fn values<K: Into<Vec<u8>>, V: Into<Vec<u8>>>(
     entries: impl IntoIterator<Item = (K, V)>,
-) -> Node {
-    Node::Bucket(
+) -> BoltNode {
+    BoltNode::Bucket(
         entries
             .into_iter()
-            .map(|(key, value)| (key.into(), Node::Value(value.into())))
+            .map(|(key, value)| (key.into(), BoltNode::Value(value.into())))
             .collect(),
     )
 }
@@ -66,7 +66,7 @@ pub const LEAF: u16 = 2;
 const META: u16 = 4;
 const FREELIST: u16 = 16;
 
-pub fn write(root: &Tree, options: &Options) -> Vec<u8> {
+pub fn write(root: &BoltTree, options: &BoltFileOptions) -> Vec<u8> {
     let mut writer = Writer {
         options,
         out: vec![0; 2 * options.page_size],
@@ -102,7 +102,7 @@ pub fn write(root: &Tree, options: &Options) -> Vec<u8> {
 
 /// Returns a meta page with a valid checksum.
 pub fn meta(
-    options: &Options,
+    options: &BoltFileOptions,
     slot: u64,
     txid: u64,
     root: u64,
@@ -140,7 +140,7 @@ pub fn fix_checksum(file: &mut [u8], page_at: usize) {
 }
 
 struct Writer<'o> {
-    options: &'o Options,
+    options: &'o BoltFileOptions,
     out: Vec<u8>,
 }
 
@@ -191,12 +191,12 @@ impl Writer<'_> {
     }
 
     /// Writes a bucket's tree and returns its root page.
-    fn tree(&mut self, tree: &Tree) -> u64 {
+    fn tree(&mut self, tree: &BoltTree) -> u64 {
         let elements: Vec<_> = tree
             .iter()
             .map(|(key, node)| match node {
-                Node::Value(value) => (0, key.clone(), value.clone()),
-                Node::Bucket(bucket) => (1, key.clone(), self.bucket_value(bucket)),
+                BoltNode::Value(value) => (0, key.clone(), value.clone()),
+                BoltNode::Bucket(bucket) => (1, key.clone(), self.bucket_value(bucket)),
             })
             .collect();
         let room = self.options.page_size - 16;
@@ -244,14 +244,14 @@ impl Writer<'_> {
         array
     }
 
-    fn bucket_value(&mut self, tree: &Tree) -> Vec<u8> {
+    fn bucket_value(&mut self, tree: &BoltTree) -> Vec<u8> {
         let mut value = Vec::new();
         if self.options.inline {
             let elements: Option<Vec<_>> = tree
                 .iter()
                 .map(|(key, node)| match node {
-                    Node::Value(value) => Some((0, key.clone(), value.clone())),
-                    Node::Bucket(_) => None,
+                    BoltNode::Value(value) => Some((0, key.clone(), value.clone())),
+                    BoltNode::Bucket(_) => None,
                 })
                 .collect();
             if let Some(elements) = elements {

@@ -9,12 +9,17 @@ pub const ETCD_DIR: &str = "ETCD_LIFEBOAT_TEST_ETCD_DIR";
 
 /// A minor version of etcd.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Version(pub u32, pub u32);
+pub struct EtcdMinorVersion(pub u32, pub u32);
 
 /// The versions that the tests run with.
-pub const VERSIONS: [Version; 4] = [Version(3, 4), Version(3, 5), Version(3, 6), Version(3, 7)];
+pub const VERSIONS: [EtcdMinorVersion; 4] = [
+    EtcdMinorVersion(3, 4),
+    EtcdMinorVersion(3, 5),
+    EtcdMinorVersion(3, 6),
+    EtcdMinorVersion(3, 7),
+];
 
-impl fmt::Display for Version {
+impl fmt::Display for EtcdMinorVersion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}", self.0, self.1)
     }
@@ -22,8 +27,8 @@ impl fmt::Display for Version {
 
 /// The binaries of one etcd version.
 #[derive(Debug, Clone)]
-pub struct Binaries {
-    pub version: Version,
+pub struct EtcdInstallation {
+    pub version: EtcdMinorVersion,
     pub etcd: PathBuf,
     pub etcdctl: PathBuf,
     /// etcd 3.4 has no etcdutl.
@@ -54,7 +59,7 @@ pub fn require_dump_logs() -> Option<PathBuf> {
 }
 
 /// Finds the binaries of a version in [`ETCD_DIR`], `PATH` or the cache, in that order.
-pub fn find(version: Version) -> Option<Binaries> {
+pub fn find(version: EtcdMinorVersion) -> Option<EtcdInstallation> {
     let named = std::env::var_os(ETCD_DIR)
         .map(PathBuf::from)
         .into_iter()
@@ -76,14 +81,14 @@ pub fn find(version: Version) -> Option<Binaries> {
         .find_map(|dir| in_dir(&dir, version))
 }
 
-pub fn in_dir(dir: &Path, version: Version) -> Option<Binaries> {
+pub fn in_dir(dir: &Path, version: EtcdMinorVersion) -> Option<EtcdInstallation> {
     let program = |name: &str| Some(dir.join(name)).filter(|path| path.is_file());
     let etcd = program("etcd")?;
     let output = Command::new(&etcd).arg("--version").output().ok()?;
     let printed = String::from_utf8_lossy(&output.stdout).into_owned();
     let wanted = format!("etcd Version: {version}.");
     printed.starts_with(&wanted).then_some(())?;
-    Some(Binaries {
+    Some(EtcdInstallation {
         version,
         etcd,
         etcdctl: program("etcdctl")?,
@@ -92,23 +97,24 @@ pub fn in_dir(dir: &Path, version: Version) -> Option<Binaries> {
 }
 
 /// Environment variable: the version for tests that do not name one. The default is 3.6.
-pub const USUAL_VERSION: &str = "LIFEBOAT_TEST_ETCD_VERSION";
+pub const ETCD_VERSION_ENV: &str = "LIFEBOAT_TEST_ETCD_VERSION";
 
 /// Like [`require`], for the version that most tests use.
-pub fn require_usual() -> Option<Binaries> {
-    let named = std::env::var(USUAL_VERSION).ok();
-    let version = named.map_or(Version(3, 6), |named| {
+pub fn require_default() -> Option<EtcdInstallation> {
+    let named = std::env::var(ETCD_VERSION_ENV).ok();
+    let version = named.map_or(EtcdMinorVersion(3, 6), |named| {
         let known = VERSIONS
             .into_iter()
             .find(|version| version.to_string() == named);
-        known
-            .unwrap_or_else(|| panic!("{USUAL_VERSION} is {named:?}, expected one of {VERSIONS:?}"))
+        known.unwrap_or_else(|| {
+            panic!("{ETCD_VERSION_ENV} is {named:?}, expected one of {VERSIONS:?}")
+        })
     });
     require(version)
 }
 
 /// Finds the binaries of a version. Skips the test and returns `None` if they are missing.
-pub fn require(version: Version) -> Option<Binaries> {
+pub fn require(version: EtcdMinorVersion) -> Option<EtcdInstallation> {
     let found = find(version);
     if found.is_none() {
         crate::requirement::skip(&format!(
@@ -118,7 +124,7 @@ pub fn require(version: Version) -> Option<Binaries> {
     found
 }
 
-impl Binaries {
+impl EtcdInstallation {
     /// Runs `snapshot status -w json` with etcdutl, or with etcdctl if there is no etcdutl.
     pub fn snapshot_status(&self, file: &Path) -> std::process::Output {
         let mut command = Command::new(self.etcdutl.as_ref().unwrap_or(&self.etcdctl));

@@ -20,7 +20,7 @@ use api::request_op::Request as Op;
 
 /// One operation in a transaction.
 #[derive(Debug, Clone)]
-pub enum Change {
+pub enum TxnOperation {
     /// Puts a value, attached to a lease unless that is 0.
     Put(Vec<u8>, Vec<u8>, i64),
     /// Puts a value, and keeps the lease of the key.
@@ -35,8 +35,8 @@ pub enum Change {
 #[derive(Debug, Clone, Default)]
 pub struct Transaction {
     pub comparisons: Vec<Comparison>,
-    pub success: Vec<Change>,
-    pub failure: Vec<Change>,
+    pub success: Vec<TxnOperation>,
+    pub failure: Vec<TxnOperation>,
 }
 
 /// A comparison over `key..range_end`, or over `key` alone.
@@ -44,13 +44,13 @@ pub struct Transaction {
 pub struct Comparison {
     pub key: Vec<u8>,
     pub range_end: Vec<u8>,
-    pub with: Compared,
+    pub with: CompareTarget,
     /// 0 for equal, 1 for greater, 2 for less, 3 for not equal.
     pub result: i32,
 }
 
 #[derive(Debug, Clone)]
-pub enum Compared {
+pub enum CompareTarget {
     Version(i64),
     CreateRevision(i64),
     ModRevision(i64),
@@ -59,20 +59,20 @@ pub enum Compared {
 }
 
 /// A connection to one server.
-pub struct Client {
+pub struct BlockingEtcdClient {
     runtime: Runtime,
     channel: Channel,
     token: Option<MetadataValue<Ascii>>,
 }
 
-impl Client {
+impl BlockingEtcdClient {
     /// Connects to a server without TLS.
-    pub fn connect(endpoint: &str) -> Client {
-        Client::connect_with(endpoint, None)
+    pub fn connect(endpoint: &str) -> BlockingEtcdClient {
+        BlockingEtcdClient::connect_with(endpoint, None)
     }
 
     /// Connects to a server, with the client certificate from `pki` if given.
-    pub fn connect_with(endpoint: &str, pki: Option<&Pki>) -> Client {
+    pub fn connect_with(endpoint: &str, pki: Option<&Pki>) -> BlockingEtcdClient {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
@@ -91,7 +91,7 @@ impl Client {
         let channel = runtime
             .block_on(endpoint.connect())
             .expect("connect to etcd");
-        Client {
+        BlockingEtcdClient {
             runtime,
             channel,
             token: None,
@@ -181,7 +181,7 @@ impl Client {
     }
 
     /// Applies changes in one transaction and returns the revision.
-    pub fn transact(&self, changes: impl IntoIterator<Item = Change>) -> i64 {
+    pub fn transact(&self, changes: impl IntoIterator<Item = TxnOperation>) -> i64 {
         let request = transaction(changes);
         let response = self.run(request, async |channel, request| {
             KvClient::new(channel).txn(request).await
@@ -190,7 +190,7 @@ impl Client {
     }
 
     /// Runs many transactions concurrently.
-    pub fn transact_many(&self, transactions: impl IntoIterator<Item = Vec<Change>>) {
+    pub fn transact_many(&self, transactions: impl IntoIterator<Item = Vec<TxnOperation>>) {
         const AT_ONCE: usize = 32;
         self.runtime.block_on(async {
             let mut running = tokio::task::JoinSet::new();
@@ -282,7 +282,7 @@ impl Client {
 
     /// Makes the server commit its pending batch. Otherwise it waits up to 100 ms and reports the
     /// old database size until then.
-    pub fn write_batch(&self) {
+    pub fn force_commit(&self) {
         // etcd commits before it hashes (etcd: `mvcc/kvstore.go`, `hash`).
         self.run(api::HashRequest {}, async |channel, request| {
             MaintenanceClient::new(channel).hash(request).await
@@ -325,7 +325,7 @@ impl Client {
     }
 }
 
-fn transaction(changes: impl IntoIterator<Item = Change>) -> api::TxnRequest {
+fn transaction(changes: impl IntoIterator<Item = TxnOperation>) -> api::TxnRequest {
     let success = changes.into_iter().collect();
     let transaction = Transaction {
         success,
@@ -336,7 +336,8 @@ fn transaction(changes: impl IntoIterator<Item = Change>) -> api::TxnRequest {
 
 impl Transaction {
     fn request(self) -> api::TxnRequest {
-        let operations = |changes: Vec<Change>| changes.into_iter().map(Change::operation);
+        let operations =
+            |changes: Vec<TxnOperation>| changes.into_iter().map(TxnOperation::operation);
         api::TxnRequest {
             compare: self
                 .comparisons
@@ -349,31 +350,31 @@ impl Transaction {
     }
 }
 
-impl Change {
+impl TxnOperation {
     fn operation(self) -> api::RequestOp {
         let request = match self {
-            Change::Put(key, value, lease) => Op::RequestPut(api::PutRequest {
+            TxnOperation::Put(key, value, lease) => Op::RequestPut(api::PutRequest {
                 key,
                 value,
                 lease,
                 ..Default::default()
             }),
-            Change::PutKeepingLease(key, value) => Op::RequestPut(api::PutRequest {
+            TxnOperation::PutKeepingLease(key, value) => Op::RequestPut(api::PutRequest {
                 key,
                 value,
                 ignore_lease: true,
                 ..Default::default()
             }),
-            Change::PutKeepingValue(key, lease) => Op::RequestPut(api::PutRequest {
+            TxnOperation::PutKeepingValue(key, lease) => Op::RequestPut(api::PutRequest {
                 key,
                 lease,
                 ignore_value: true,
                 ..Default::default()
             }),
-            Change::DeleteRange(key, range_end) => {
+            TxnOperation::DeleteRange(key, range_end) => {
                 Op::RequestDeleteRange(api::DeleteRangeRequest { key, range_end })
             }
-            Change::Transaction(transaction) => Op::RequestTxn(transaction.request()),
+            TxnOperation::Transaction(transaction) => Op::RequestTxn(transaction.request()),
         };
         api::RequestOp {
             request: Some(request),
@@ -385,11 +386,11 @@ impl Comparison {
     fn compare(self) -> api::Compare {
         use api::compare::TargetUnion;
         let (target, union) = match self.with {
-            Compared::Version(version) => (0, TargetUnion::Version(version)),
-            Compared::CreateRevision(revision) => (1, TargetUnion::CreateRevision(revision)),
-            Compared::ModRevision(revision) => (2, TargetUnion::ModRevision(revision)),
-            Compared::Value(value) => (3, TargetUnion::Value(value)),
-            Compared::Lease(lease) => (4, TargetUnion::Lease(lease)),
+            CompareTarget::Version(version) => (0, TargetUnion::Version(version)),
+            CompareTarget::CreateRevision(revision) => (1, TargetUnion::CreateRevision(revision)),
+            CompareTarget::ModRevision(revision) => (2, TargetUnion::ModRevision(revision)),
+            CompareTarget::Value(value) => (3, TargetUnion::Value(value)),
+            CompareTarget::Lease(lease) => (4, TargetUnion::Lease(lease)),
         };
         api::Compare {
             result: self.result,

@@ -1,6 +1,6 @@
 //! Builds MVCC records and databases in etcd's format.
 
-use crate::bolt_file::{Node, Tree, values};
+use crate::bolt_file::{BoltNode, BoltTree, values};
 use std::collections::BTreeMap;
 
 /// Encodes a revision as the key of a record.
@@ -63,7 +63,7 @@ pub fn key_value(
 
 /// A small model of etcd's MVCC store, with one change per revision.
 #[derive(Debug, Clone)]
-pub struct Store {
+pub struct MvccModel {
     /// The newest revision; an empty store is at 1.
     pub revision: i64,
     /// Bucket `key`.
@@ -73,9 +73,9 @@ pub struct Store {
     alive: BTreeMap<Vec<u8>, (i64, i64)>,
 }
 
-impl Default for Store {
+impl Default for MvccModel {
     fn default() -> Self {
-        Store {
+        MvccModel {
             revision: 1,
             records: BTreeMap::new(),
             compacted: None,
@@ -84,7 +84,7 @@ impl Default for Store {
     }
 }
 
-impl Store {
+impl MvccModel {
     pub fn put(&mut self, key: &[u8], value: &[u8]) {
         self.put_with_lease(key, value, 0);
     }
@@ -127,9 +127,9 @@ impl Store {
     }
 
     /// Returns a complete database with these records.
-    pub fn database(&self) -> Tree {
+    pub fn database(&self) -> BoltTree {
         let consistent_index = (self.revision as u64 + 3).to_be_bytes();
-        let mut tree = Tree::new();
+        let mut tree = BoltTree::new();
         for name in [
             "alarm",
             "authRoles",
@@ -160,12 +160,12 @@ impl Store {
 }
 
 /// Adds or replaces one value of a bucket.
-pub fn set(tree: &mut Tree, bucket: &str, key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) {
+pub fn set(tree: &mut BoltTree, bucket: &str, key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) {
     match tree
         .entry(bucket.into())
-        .or_insert_with(|| Node::Bucket(Tree::new()))
+        .or_insert_with(|| BoltNode::Bucket(BoltTree::new()))
     {
-        Node::Bucket(bucket) => bucket.insert(key.into(), Node::Value(value.into())),
-        Node::Value(_) => panic!("{bucket} is a value"),
+        BoltNode::Bucket(bucket) => bucket.insert(key.into(), BoltNode::Value(value.into())),
+        BoltNode::Value(_) => panic!("{bucket} is a value"),
     };
 }

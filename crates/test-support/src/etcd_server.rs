@@ -1,11 +1,11 @@
 //! Runs a real etcd on loopback for the duration of a test.
 
-use crate::etcd_binaries::{Binaries, require_usual};
-use crate::etcd_client::Client;
+use crate::etcd_binaries::{EtcdInstallation, require_default};
+use crate::etcd_client::BlockingEtcdClient;
 use crate::pki::{CertificateAuthority, Pki};
 use crate::private_network::PrivateNetwork;
 use crate::reserved_port::ReservedPort;
-use crate::scratch_dir::ScratchDir;
+use crate::scratch_dir::TestDir;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
@@ -16,23 +16,23 @@ use std::time::{Duration, Instant};
 const DATA_DIR: &str = "/var/lib/etcd";
 
 /// A running server. Dropping it kills the process and removes its data.
-pub struct Server {
-    /// The binaries of the running version, which `start_again` can change.
-    pub binaries: Binaries,
+pub struct TestEtcd {
+    /// The binaries of the running version, which `restart` can change.
+    pub binaries: EtcdInstallation,
     /// The client URL, which is stable across restarts.
     pub endpoint: String,
     /// Certificates of the server and of its clients, or `None` without TLS.
     pub pki: Option<Pki>,
-    place: Place,
+    place: MemberSetup,
     child: Child,
 }
 
 /// The addresses, directories and flags of a member.
-struct Place {
+struct MemberSetup {
     endpoint: String,
     peer: String,
     name: String,
-    dir: ScratchDir,
+    dir: TestDir,
     data_dir: &'static str,
     disk: Option<PathBuf>,
     network: Option<Arc<PrivateNetwork>>,
@@ -41,9 +41,9 @@ struct Place {
     _ports: Option<[ReservedPort; 2]>,
 }
 
-impl Place {
-    fn new(options: &Options) -> Self {
-        let dir = ScratchDir::create("lifeboat-etcd-");
+impl MemberSetup {
+    fn new(options: &TestEtcdOptions) -> Self {
+        let dir = TestDir::create("lifeboat-etcd-");
         let scheme = if options.tls { "https" } else { "http" };
         // In a separate network, etcd's usual ports are free.
         let reserved = match options.network {
@@ -54,7 +54,7 @@ impl Place {
             Some(ports) => ports.each_ref().map(ReservedPort::number),
             None => [2379, 2380],
         };
-        Place {
+        MemberSetup {
             endpoint: format!("{scheme}://127.0.0.1:{}", ports[0]),
             peer: format!("http://127.0.0.1:{}", ports[1]),
             // The unique name identifies the server as ours.
@@ -89,7 +89,7 @@ impl Place {
         }
     }
 
-    fn spawn(&self, binaries: &Binaries, pki: Option<&Pki>) -> Child {
+    fn spawn(&self, binaries: &EtcdInstallation, pki: Option<&Pki>) -> Child {
         let log = std::fs::File::options()
             .create(true)
             .append(true)
@@ -128,8 +128,8 @@ impl Place {
             .expect("start setpriv (Debian package util-linux) with etcd")
     }
 
-    fn start(self, binaries: &Binaries, pki: Option<Pki>) -> Server {
-        Server {
+    fn start(self, binaries: &EtcdInstallation, pki: Option<Pki>) -> TestEtcd {
+        TestEtcd {
             child: self.spawn(binaries, pki.as_ref()),
             binaries: binaries.clone(),
             endpoint: self.endpoint.clone(),
@@ -140,7 +140,7 @@ impl Place {
 }
 
 #[derive(Debug, Clone, Default)]
-pub struct Options {
+pub struct TestEtcdOptions {
     /// Serve TLS and require client certificates.
     pub tls: bool,
     /// Additional etcd flags.
@@ -156,20 +156,20 @@ pub struct Options {
 }
 
 /// A member that has not started yet, so that a test can create its data directory.
-pub struct Prepared {
-    place: Place,
-    binaries: Binaries,
+pub struct PreparedMember {
+    place: MemberSetup,
+    binaries: EtcdInstallation,
     pki: Option<Pki>,
 }
 
-impl Prepared {
-    pub fn new(binaries: &Binaries) -> Prepared {
-        Prepared::with(binaries, &Options::default())
+impl PreparedMember {
+    pub fn new(binaries: &EtcdInstallation) -> PreparedMember {
+        PreparedMember::with(binaries, &TestEtcdOptions::default())
     }
 
-    pub fn with(binaries: &Binaries, options: &Options) -> Prepared {
-        Prepared {
-            place: Place::new(options),
+    pub fn with(binaries: &EtcdInstallation, options: &TestEtcdOptions) -> PreparedMember {
+        PreparedMember {
+            place: MemberSetup::new(options),
             binaries: binaries.clone(),
             pki: options.pki.clone(),
         }
@@ -209,7 +209,7 @@ impl Prepared {
     }
 
     /// Starts the members of one cluster.
-    pub fn start(members: Vec<Prepared>) -> Vec<Server> {
+    pub fn start(members: Vec<PreparedMember>) -> Vec<TestEtcd> {
         let mut servers: Vec<_> = members
             .into_iter()
             .map(|member| member.place.start(&member.binaries, member.pki))
@@ -221,34 +221,38 @@ impl Prepared {
     }
 
     /// Starts the member alone, and does not wait for it.
-    pub fn start_without_waiting(self) -> Server {
+    pub fn start_without_waiting(self) -> TestEtcd {
         self.place.start(&self.binaries, self.pki)
     }
 }
 
-impl Server {
+impl TestEtcd {
     /// Starts the default version with mutual TLS. Skips the test and returns `None` if etcd is
     /// missing.
-    pub fn usual_with_tls() -> Option<Server> {
-        let options = Options {
+    pub fn start_default_with_tls() -> Option<TestEtcd> {
+        let options = TestEtcdOptions {
             tls: true,
-            ..Options::default()
+            ..TestEtcdOptions::default()
         };
-        Some(Server::start_with(&require_usual()?, &options))
+        Some(TestEtcd::start_with(&require_default()?, &options))
     }
 
     /// Starts a server with an empty data dir.
-    pub fn start(binaries: &Binaries) -> Server {
-        Server::start_with(binaries, &Options::default())
+    pub fn start(binaries: &EtcdInstallation) -> TestEtcd {
+        TestEtcd::start_with(binaries, &TestEtcdOptions::default())
     }
 
-    pub fn start_with(binaries: &Binaries, options: &Options) -> Server {
-        Server::start_cluster(binaries, options, 1).remove(0)
+    pub fn start_with(binaries: &EtcdInstallation, options: &TestEtcdOptions) -> TestEtcd {
+        TestEtcd::start_cluster(binaries, options, 1).remove(0)
     }
 
     /// Starts the members of one cluster. With TLS, they share a certificate authority.
-    pub fn start_cluster(binaries: &Binaries, options: &Options, members: usize) -> Vec<Server> {
-        let mut places: Vec<_> = (0..members).map(|_| Place::new(options)).collect();
+    pub fn start_cluster(
+        binaries: &EtcdInstallation,
+        options: &TestEtcdOptions,
+        members: usize,
+    ) -> Vec<TestEtcd> {
+        let mut places: Vec<_> = (0..members).map(|_| MemberSetup::new(options)).collect();
         let ca = options.tls.then(CertificateAuthority::new);
         let cluster: Vec<_> = places
             .iter()
@@ -262,7 +266,7 @@ impl Server {
         let mut servers: Vec<_> = places
             .into_iter()
             .map(|place| {
-                let own = || Some(Pki::by(ca.as_ref()?, place.dir.path()));
+                let own = || Some(Pki::signed_by(ca.as_ref()?, place.dir.path()));
                 let pki = options.pki.clone().or_else(own);
                 place.start(binaries, pki)
             })
@@ -328,8 +332,8 @@ impl Server {
         path
     }
 
-    pub fn client(&self) -> Client {
-        Client::connect_with(&self.endpoint, self.pki.as_ref())
+    pub fn client(&self) -> BlockingEtcdClient {
+        BlockingEtcdClient::connect_with(&self.endpoint, self.pki.as_ref())
     }
 
     /// Returns the server's directory, which is removed on drop.
@@ -372,10 +376,10 @@ impl Server {
     }
 
     /// Starts a learner in the cluster of `of`.
-    pub fn start_learner(of: &Server) -> Server {
-        let mut place = Place::new(&Options {
+    pub fn start_learner(of: &TestEtcd) -> TestEtcd {
+        let mut place = MemberSetup::new(&TestEtcdOptions {
             tls: of.pki.is_some(),
-            ..Options::default()
+            ..TestEtcdOptions::default()
         });
         let add = [
             "member",
@@ -406,7 +410,7 @@ impl Server {
     }
 
     /// Promotes a learner as soon as it has caught up.
-    pub fn promote(&self, learner: &Server) {
+    pub fn promote(&self, learner: &TestEtcd) {
         let (id, _) = learner.client().member_id_and_revision();
         let deadline = Instant::now() + Duration::from_secs(20);
         while !self
@@ -425,20 +429,20 @@ impl Server {
     }
 
     /// Restarts a stopped server, with any version.
-    pub fn start_again(&mut self, binaries: &Binaries) {
+    pub fn restart(&mut self, binaries: &EtcdInstallation) {
         self.binaries = binaries.clone();
         self.child = self.place.spawn(binaries, self.pki.as_ref());
         self.wait_until_ready();
     }
 
     /// Wipes and restarts all members of a cluster. The same flags yield the same IDs.
-    pub fn build_again(mut members: Vec<&mut Server>) {
+    pub fn rebuild_cluster(mut members: Vec<&mut TestEtcd>) {
         members.iter_mut().for_each(|member| member.crash());
         for member in &mut members {
             std::fs::remove_dir_all(member.data_dir()).unwrap();
             member.child = member.place.spawn(&member.binaries, member.pki.as_ref());
         }
-        members.into_iter().for_each(Server::wait_until_ready);
+        members.into_iter().for_each(TestEtcd::wait_until_ready);
     }
 
     /// Kills the server with SIGKILL.
@@ -462,7 +466,7 @@ impl Server {
     }
 }
 
-impl Drop for Server {
+impl Drop for TestEtcd {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();

@@ -1,15 +1,15 @@
 //! Restores a snapshot with etcd's own tool, and starts a real etcd on the result.
 
-use crate::etcd_binaries::Binaries;
+use crate::etcd_binaries::EtcdInstallation;
 use crate::reserved_port::ReservedPort;
-use crate::scratch_dir::ScratchDir;
+use crate::scratch_dir::TestDir;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 /// The result of starting etcd from a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Started {
+pub enum EtcdStartOutcome {
     Serves,
     /// The restore or the server failed.
     Died(String),
@@ -26,8 +26,8 @@ impl Drop for KilledOnDrop {
 
 /// Restores a snapshot, and starts a server on it.
 #[must_use]
-pub fn start(binaries: &Binaries, snapshot: &Path) -> Started {
-    let dir = ScratchDir::create("lifeboat-start-");
+pub fn start(binaries: &EtcdInstallation, snapshot: &Path) -> EtcdStartOutcome {
+    let dir = TestDir::create("lifeboat-start-");
     let data = dir.path().join("data");
     let mut restore = Command::new(binaries.etcdutl.as_ref().unwrap_or(&binaries.etcdctl));
     restore
@@ -38,7 +38,7 @@ pub fn start(binaries: &Binaries, snapshot: &Path) -> Started {
         .env("ETCDCTL_API", "3");
     // Restoring a corrupt file can also hang.
     if let Err(problem) = run(&mut restore, &dir.path().join("restore"), |_| false) {
-        return Started::Died(format!("restore: {problem}"));
+        return EtcdStartOutcome::Died(format!("restore: {problem}"));
     }
     let [client, peer] = [(); 2].map(|()| ReservedPort::new());
     let url = |port: &ReservedPort| format!("http://127.0.0.1:{}", port.number());
@@ -55,8 +55,8 @@ pub fn start(binaries: &Binaries, snapshot: &Path) -> Started {
         .args(["--heartbeat-interval", "20", "--election-timeout", "200"]);
     let serves = |log: &str| log.contains("ready to serve client requests");
     match run(&mut server, &dir.path().join("log"), serves) {
-        Ok(()) => Started::Serves,
-        Err(problem) => Started::Died(problem),
+        Ok(()) => EtcdStartOutcome::Serves,
+        Err(problem) => EtcdStartOutcome::Died(problem),
     }
 }
 

@@ -3,7 +3,7 @@
 //! Each disk is a filesystem in its own image file, so no other file on the host is affected.
 
 use crate::requirement::skip;
-use crate::scratch_dir::ScratchDir;
+use crate::scratch_dir::TestDir;
 use std::collections::HashMap;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -15,7 +15,7 @@ const BLOCK_BYTES: usize = 4096;
 const KEY_BYTES: usize = 64;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Filesystem {
+pub enum FaultyDiskFormat {
     /// Frees blocks when nobody holds the file open.
     Ext4,
     /// Frees blocks in the background; has reflinks.
@@ -24,14 +24,14 @@ pub enum Filesystem {
     Btrfs,
 }
 
-impl Filesystem {
+impl FaultyDiskFormat {
     /// Returns the mkfs command and its flags.
     #[must_use]
     pub fn mkfs(self) -> (&'static str, &'static [&'static str]) {
         match self {
-            Filesystem::Ext4 => ("mkfs.ext4", &["-q", "-m", "0", "-b", "4096"]),
-            Filesystem::Xfs => ("mkfs.xfs", &["-q", "-m", "reflink=1"]),
-            Filesystem::Btrfs => ("mkfs.btrfs", &["-q"]),
+            FaultyDiskFormat::Ext4 => ("mkfs.ext4", &["-q", "-m", "0", "-b", "4096"]),
+            FaultyDiskFormat::Xfs => ("mkfs.xfs", &["-q", "-m", "reflink=1"]),
+            FaultyDiskFormat::Btrfs => ("mkfs.btrfs", &["-q"]),
         }
     }
 }
@@ -39,15 +39,15 @@ impl Filesystem {
 /// A mounted filesystem in an image. It is unmounted and removed when this value is dropped.
 #[derive(Debug)]
 pub struct FaultyDisk {
-    dir: ScratchDir,
+    dir: TestDir,
     mount: PathBuf,
 }
 
 impl FaultyDisk {
     /// Creates and mounts a filesystem. Skips the test and returns `None` if the host cannot.
     #[must_use]
-    pub fn mount(filesystem: Filesystem, mib: u64) -> Option<FaultyDisk> {
-        let dir = ScratchDir::create("lifeboat-disk-");
+    pub fn mount(filesystem: FaultyDiskFormat, mib: u64) -> Option<FaultyDisk> {
+        let dir = TestDir::create("lifeboat-disk-");
         let image = dir.path().join("image");
         File::create(&image).unwrap().set_len(mib << 20).unwrap();
         let (mkfs, flags) = filesystem.mkfs();
@@ -134,9 +134,9 @@ impl FaultyDisk {
 
     /// Blocks all writes uninterruptibly until the returned guard is dropped.
     #[must_use]
-    pub fn freeze(&self) -> Frozen<'_> {
+    pub fn freeze(&self) -> FreezeGuard<'_> {
         run(Command::new("fsfreeze").arg("-f").arg(&self.mount)).unwrap();
-        Frozen(self)
+        FreezeGuard(self)
     }
 
     /// Flips a byte in up to `blocks` blocks of a file, below the filesystem, so that reads from
@@ -197,9 +197,9 @@ impl Drop for FaultyDisk {
 }
 
 /// Blocks writes to the filesystem until dropped.
-pub struct Frozen<'d>(&'d FaultyDisk);
+pub struct FreezeGuard<'d>(&'d FaultyDisk);
 
-impl Drop for Frozen<'_> {
+impl Drop for FreezeGuard<'_> {
     fn drop(&mut self) {
         let _ = run(Command::new("fsfreeze").arg("-u").arg(&self.0.mount));
     }

@@ -12,18 +12,18 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 
 /// A plain or TLS connection.
-trait Line: Read + Write + Send {}
+trait Duplex: Read + Write + Send {}
 
-impl<L: Read + Write + Send> Line for L {}
+impl<L: Read + Write + Send> Duplex for L {}
 
 /// A request whose body is read only on demand.
-pub struct Request {
+pub struct ReceivedRequest {
     /// Such as `GET /path?query`.
     pub what: String,
     /// Headers by lowercase name.
     pub headers: BTreeMap<String, String>,
     head: Vec<u8>,
-    stream: BufReader<Box<dyn Line>>,
+    stream: BufReader<Box<dyn Duplex>>,
     socket: TcpStream,
 }
 
@@ -39,14 +39,16 @@ pub struct HttpServer {
 
 impl HttpServer {
     /// Starts a server that sends each response verbatim and then closes the connection.
-    pub fn start(answer: impl Fn(&mut Request) -> Vec<u8> + Send + Sync + 'static) -> HttpServer {
+    pub fn start(
+        answer: impl Fn(&mut ReceivedRequest) -> Vec<u8> + Send + Sync + 'static,
+    ) -> HttpServer {
         Self::start_with(None, answer)
     }
 
     /// Like `start`, but with TLS.
-    pub fn start_secure(
+    pub fn start_tls(
         pki: &Pki,
-        answer: impl Fn(&mut Request) -> Vec<u8> + Send + Sync + 'static,
+        answer: impl Fn(&mut ReceivedRequest) -> Vec<u8> + Send + Sync + 'static,
     ) -> HttpServer {
         let certificate = CertificateDer::from_pem_file(&pki.server_cert).unwrap();
         let key = PrivateKeyDer::from_pem_file(&pki.server_key).unwrap();
@@ -62,7 +64,7 @@ impl HttpServer {
 
     fn start_with(
         tls: Option<Arc<ServerConfig>>,
-        answer: impl Fn(&mut Request) -> Vec<u8> + Send + Sync + 'static,
+        answer: impl Fn(&mut ReceivedRequest) -> Vec<u8> + Send + Sync + 'static,
     ) -> HttpServer {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
@@ -77,7 +79,7 @@ impl HttpServer {
                 let (noted, answer, tls) = (noted.clone(), answer.clone(), tls.clone());
                 std::thread::spawn(move || {
                     // A client that disconnects does not fail the test.
-                    let Ok(mut request) = Request::read(stream, tls) else {
+                    let Ok(mut request) = ReceivedRequest::read(stream, tls) else {
                         return;
                     };
                     let mut asked = noted.lock().unwrap_or_else(PoisonError::into_inner);
@@ -100,7 +102,7 @@ impl HttpServer {
 
     /// Returns the request lines received so far.
     #[must_use]
-    pub fn asked(&self) -> Vec<String> {
+    pub fn requests(&self) -> Vec<String> {
         let asked = self.asked.lock().unwrap_or_else(PoisonError::into_inner);
         asked.clone()
     }
@@ -115,9 +117,9 @@ impl Drop for HttpServer {
     }
 }
 
-impl Request {
-    fn read(socket: TcpStream, tls: Option<Arc<ServerConfig>>) -> io::Result<Request> {
-        let line: Box<dyn Line> = match tls {
+impl ReceivedRequest {
+    fn read(socket: TcpStream, tls: Option<Arc<ServerConfig>>) -> io::Result<ReceivedRequest> {
+        let line: Box<dyn Duplex> = match tls {
             Some(config) => {
                 let connection = ServerConnection::new(config).map_err(io::Error::other)?;
                 Box::new(StreamOwned::new(connection, socket.try_clone()?))
@@ -139,7 +141,7 @@ impl Request {
             let (name, value) = line.split_once(':')?;
             Some((name.to_ascii_lowercase(), value.trim().to_string()))
         });
-        Ok(Request {
+        Ok(ReceivedRequest {
             what,
             headers: headers.collect(),
             head,
@@ -150,7 +152,7 @@ impl Request {
 
     /// Sends a request without a body and returns the raw response.
     #[must_use]
-    pub fn ask(address: &str, what: &str, headers: &str) -> String {
+    pub fn send_raw(address: &str, what: &str, headers: &str) -> String {
         let mut stream = TcpStream::connect(address).unwrap();
         let head =
             format!("Host: {address}\r\nContent-Length: 0\r\nConnection: close\r\n{headers}");
@@ -201,18 +203,18 @@ impl Request {
         format!("{}\r\n\r\n", lines.join("\r\n")).into_bytes()
     }
 
-    /// Like `pass_on`, for a proxy request with an absolute URL.
-    pub fn pass_on_as_proxy(&mut self, address: &str, body: &[u8]) -> Vec<u8> {
+    /// Like `forward`, for a proxy request with an absolute URL.
+    pub fn forward_as_proxy(&mut self, address: &str, body: &[u8]) -> Vec<u8> {
         let head = String::from_utf8_lossy(&self.head).into_owned();
         self.head = head
             .replacen(&format!("http://{address}"), "", 1)
             .into_bytes();
-        self.pass_on(address, body)
+        self.forward(address, body)
     }
 
     /// Forwards the request with this body and returns the raw response, which is empty if the
     /// server closes the connection.
-    pub fn pass_on(&self, address: &str, body: &[u8]) -> Vec<u8> {
+    pub fn forward(&self, address: &str, body: &[u8]) -> Vec<u8> {
         let mut answer = Vec::new();
         if let Ok(mut server) = TcpStream::connect(address) {
             let _ = server.write_all(&self.head_with("Connection", "Connection: close"));
@@ -231,7 +233,7 @@ impl Request {
 }
 
 #[must_use]
-pub fn answer(status: u16, content: &str) -> Vec<u8> {
+pub fn http_response(status: u16, content: &str) -> Vec<u8> {
     let length = content.len();
     format!("HTTP/1.1 {status} -\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n{content}")
         .into_bytes()

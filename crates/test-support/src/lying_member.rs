@@ -16,7 +16,7 @@ use api::maintenance_server::{Maintenance, MaintenanceServer};
 
 /// What the member does wrong.
 #[derive(Debug, Clone)]
-pub enum Lie {
+pub enum SnapshotMisbehavior {
     /// Behaves correctly, sending these bytes in 32 KiB chunks.
     None(Vec<u8>),
     /// Sends only this many bytes, then ends the stream normally.
@@ -37,10 +37,10 @@ pub struct LyingMember {
 }
 
 #[derive(Clone)]
-struct Service(Lie);
+struct Service(SnapshotMisbehavior);
 
 impl LyingMember {
-    pub fn start(lie: Lie) -> LyingMember {
+    pub fn start(lie: SnapshotMisbehavior) -> LyingMember {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
@@ -68,7 +68,7 @@ impl LyingMember {
 impl Service {
     fn header(&self) -> Option<api::ResponseHeader> {
         let revision = match self.0 {
-            Lie::IsAhead(_, revision) => revision,
+            SnapshotMisbehavior::IsAhead(_, revision) => revision,
             _ => 1,
         };
         Some(api::ResponseHeader {
@@ -80,10 +80,10 @@ impl Service {
 
     fn bytes(&self) -> &[u8] {
         match &self.0 {
-            Lie::None(bytes) | Lie::IsAhead(bytes, _) => bytes,
-            Lie::EndsEarly(bytes, end)
-            | Lie::Fails(bytes, end)
-            | Lie::SendsNothingForEver(bytes, end) => &bytes[..*end],
+            SnapshotMisbehavior::None(bytes) | SnapshotMisbehavior::IsAhead(bytes, _) => bytes,
+            SnapshotMisbehavior::EndsEarly(bytes, end)
+            | SnapshotMisbehavior::Fails(bytes, end)
+            | SnapshotMisbehavior::SendsNothingForEver(bytes, end) => &bytes[..*end],
         }
     }
 }
@@ -148,7 +148,7 @@ impl Maintenance for Service {
             .collect();
         let pieces = tokio_stream::iter(pieces);
         let stream: Pieces = match self.0 {
-            Lie::SendsNothingForEver(..) => {
+            SnapshotMisbehavior::SendsNothingForEver(..) => {
                 let nothing = std::iter::repeat_with(|| {
                     Ok(api::SnapshotResponse {
                         remaining_bytes: 4096,
@@ -160,7 +160,7 @@ impl Maintenance for Service {
                     tokio_stream::iter(nothing),
                 ))
             }
-            Lie::Fails(..) => {
+            SnapshotMisbehavior::Fails(..) => {
                 let failure = [Err(Status::unknown("the disk is gone"))];
                 Box::pin(tokio_stream::StreamExt::chain(
                     pieces,

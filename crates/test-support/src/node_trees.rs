@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 
 /// A platform and its way of running etcd.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum NodeTreeKind {
     /// One of three nodes of OpenShift, of version 4.20 or newer.
     OpenShift,
     /// A single node of OpenShift 4.12.
@@ -55,74 +55,76 @@ pub enum Kind {
     Talos,
 }
 
-impl Kind {
+impl NodeTreeKind {
     /// Where etcd keeps its data, below the node's root.
     #[must_use]
     pub fn data_dir(self) -> &'static str {
         match self {
-            Kind::OpenShift
-            | Kind::OpenShiftSingleNode
-            | Kind::Kubeadm
-            | Kind::KubesprayKubeadm
-            | Kind::Kubespray
-            | Kind::OpenShiftWithFencing
-            | Kind::KubesprayWithoutEtcd
-            | Kind::Talos => "/var/lib/etcd",
-            Kind::MicroShift => "/var/lib/microshift/etcd",
-            Kind::K3s => "/var/lib/rancher/k3s/server/db/etcd",
-            Kind::Rke2 => "/data/rke2/server/db/etcd",
-            Kind::Debian => "/var/lib/etcd/default",
-            Kind::OwnUnit => "/srv/etcd",
-            Kind::Rke2Hardened | Kind::Rke2WithoutEtcd => "/var/lib/rancher/rke2/server/db/etcd",
-            Kind::K3sWithSqlite => "/var/lib/rancher/k3s/server/db/etcd",
-            Kind::Kops | Kind::KopsContainerOs => "/mnt/master-vol/data",
-            Kind::K0s => "/var/lib/k0s/etcd",
+            NodeTreeKind::OpenShift
+            | NodeTreeKind::OpenShiftSingleNode
+            | NodeTreeKind::Kubeadm
+            | NodeTreeKind::KubesprayKubeadm
+            | NodeTreeKind::Kubespray
+            | NodeTreeKind::OpenShiftWithFencing
+            | NodeTreeKind::KubesprayWithoutEtcd
+            | NodeTreeKind::Talos => "/var/lib/etcd",
+            NodeTreeKind::MicroShift => "/var/lib/microshift/etcd",
+            NodeTreeKind::K3s => "/var/lib/rancher/k3s/server/db/etcd",
+            NodeTreeKind::Rke2 => "/data/rke2/server/db/etcd",
+            NodeTreeKind::Debian => "/var/lib/etcd/default",
+            NodeTreeKind::OwnUnit => "/srv/etcd",
+            NodeTreeKind::Rke2Hardened | NodeTreeKind::Rke2WithoutEtcd => {
+                "/var/lib/rancher/rke2/server/db/etcd"
+            }
+            NodeTreeKind::K3sWithSqlite => "/var/lib/rancher/k3s/server/db/etcd",
+            NodeTreeKind::Kops | NodeTreeKind::KopsContainerOs => "/mnt/master-vol/data",
+            NodeTreeKind::K0s => "/var/lib/k0s/etcd",
         }
     }
 
     /// Writes a node's files under `root` for a member at `endpoint`, with the platform's
     /// ownership.
     pub fn lay_out(self, root: &Path, endpoint: &str, pki: &Pki) {
-        let node = Node {
+        let node = NodeTreeWriter {
             root: root.to_path_buf(),
             port: endpoint.rsplit(':').next().unwrap().parse().unwrap(),
             pki,
         };
         match self {
-            Kind::OpenShift => node.openshift(&["master-0", "master-1", "master-2"], true),
-            Kind::OpenShiftSingleNode => node.openshift(&["master-0"], false),
-            Kind::MicroShift => node.microshift(),
-            Kind::Kubeadm => node.kubeadm("pki"),
-            Kind::KubesprayKubeadm => {
+            NodeTreeKind::OpenShift => node.openshift(&["master-0", "master-1", "master-2"], true),
+            NodeTreeKind::OpenShiftSingleNode => node.openshift(&["master-0"], false),
+            NodeTreeKind::MicroShift => node.microshift(),
+            NodeTreeKind::Kubeadm => node.kubeadm("pki"),
+            NodeTreeKind::KubesprayKubeadm => {
                 node.kubeadm("ssl");
                 node.configured_api_server();
             }
-            Kind::K3s => node.k3s(),
-            Kind::Rke2 => node.rke2(),
-            Kind::Kubespray => node.kubespray(),
-            Kind::Debian => node.debian(),
-            Kind::OwnUnit => node.own_unit(),
-            Kind::OpenShiftWithFencing => node.openshift_with_fencing(),
-            Kind::Rke2Hardened => node.rke2_hardened(),
-            Kind::Rke2WithoutEtcd => node.rke2_without_etcd(),
-            Kind::K3sWithSqlite => node.k3s_with_sqlite(),
-            Kind::KubesprayWithoutEtcd => node.kubespray_without_etcd(),
-            Kind::Kops => node.kops("/srv/kubernetes"),
-            Kind::KopsContainerOs => node.kops("/etc/srv/kubernetes"),
-            Kind::K0s => node.k0s(),
-            Kind::Talos => node.talos(),
+            NodeTreeKind::K3s => node.k3s(),
+            NodeTreeKind::Rke2 => node.rke2(),
+            NodeTreeKind::Kubespray => node.kubespray(),
+            NodeTreeKind::Debian => node.debian(),
+            NodeTreeKind::OwnUnit => node.own_unit(),
+            NodeTreeKind::OpenShiftWithFencing => node.openshift_with_fencing(),
+            NodeTreeKind::Rke2Hardened => node.rke2_hardened(),
+            NodeTreeKind::Rke2WithoutEtcd => node.rke2_without_etcd(),
+            NodeTreeKind::K3sWithSqlite => node.k3s_with_sqlite(),
+            NodeTreeKind::KubesprayWithoutEtcd => node.kubespray_without_etcd(),
+            NodeTreeKind::Kops => node.kops("/srv/kubernetes"),
+            NodeTreeKind::KopsContainerOs => node.kops("/etc/srv/kubernetes"),
+            NodeTreeKind::K0s => node.k0s(),
+            NodeTreeKind::Talos => node.talos(),
         }
-        self.start_etcd(root);
+        self.apply_startup_permissions(root);
     }
 }
 
-struct Node<'p> {
+struct NodeTreeWriter<'p> {
     root: PathBuf,
     port: u16,
     pki: &'p Pki,
 }
 
-impl Node<'_> {
+impl NodeTreeWriter<'_> {
     fn path(&self, path: &str) -> PathBuf {
         let path = self.root.join(path.trim_start_matches('/'));
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();

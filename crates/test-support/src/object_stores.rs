@@ -1,6 +1,6 @@
 //! Runs an S3-compatible object store on loopback.
 
-use crate::http_server::{HttpServer, Request, answer};
+use crate::http_server::{HttpServer, ReceivedRequest, http_response};
 use crate::reserved_port::ReservedPort;
 use crate::store_programs::{self, REGION};
 pub use crate::store_programs::{ADMINISTRATOR, USER};
@@ -19,7 +19,7 @@ pub const BUCKET: &str = "backups";
 pub const PLAIN_BUCKET: &str = "plain";
 
 /// A running S3 server, killed on drop.
-pub struct S3 {
+pub struct TestS3Server {
     process: Child,
     /// Such as `127.0.0.1:40181`.
     pub address: String,
@@ -28,10 +28,10 @@ pub struct S3 {
     dir: PathBuf,
 }
 
-impl S3 {
+impl TestS3Server {
     /// Starts the store under `dir`. Skips the test and returns `None` if it is not installed.
     #[must_use]
-    pub fn start(dir: &Path) -> Option<S3> {
+    pub fn start(dir: &Path) -> Option<TestS3Server> {
         // The test may keep its own files in `dir`.
         let dir = dir.join("object-store");
         std::fs::create_dir(&dir).unwrap();
@@ -45,10 +45,10 @@ impl S3 {
             .stderr(log)
             .spawn()
             .unwrap_or_else(|error| panic!("{command:?}: {error}"));
-        let server = S3 {
+        let server = TestS3Server {
             process,
             address,
-            others: HttpServer::start(|_| answer(404, "")),
+            others: HttpServer::start(|_| http_response(404, "")),
             dir: dir.clone(),
         };
         let start = Instant::now();
@@ -59,8 +59,8 @@ impl S3 {
         }
         store_programs::add_user(&dir, &server.address);
         let lock = ("x-amz-bucket-object-lock-enabled", "true");
-        server.administer(&format!("PUT /{BUCKET}"), &[lock], "");
-        server.administer(&format!("PUT /{PLAIN_BUCKET}"), &[], "");
+        server.admin_request(&format!("PUT /{BUCKET}"), &[lock], "");
+        server.admin_request(&format!("PUT /{PLAIN_BUCKET}"), &[], "");
         Some(server)
     }
 
@@ -80,7 +80,7 @@ impl S3 {
     }
 
     /// Sends a request as the administrator, asserts success, and returns the raw response.
-    pub fn administer(&self, what: &str, headers: &[(&str, &str)], body: &str) -> String {
+    pub fn admin_request(&self, what: &str, headers: &[(&str, &str)], body: &str) -> String {
         let headers = headers.iter().map(|(n, v)| (n.to_string(), v.to_string()));
         let headers = headers.collect();
         let answer = ask_as_administrator(&self.address, what, &headers, body.as_bytes());
@@ -97,7 +97,7 @@ impl S3 {
     /// Returns the key and version ID of every object version in a bucket.
     #[must_use]
     pub fn versions(&self, bucket: &str) -> Vec<(String, String)> {
-        let listed = self.administer(&format!("GET /{bucket}?versions"), &[], "");
+        let listed = self.admin_request(&format!("GET /{bucket}?versions"), &[], "");
         let part = |text: &str, name: &str| {
             let (_, rest) = text.split_once(&format!("<{name}>"))?;
             Some(rest.split_once("</")?.0.to_string())
@@ -111,7 +111,7 @@ impl S3 {
     /// Tries to delete every object version with governance bypass. Returns how many deletions the
     /// store refused.
     #[must_use]
-    pub fn refuses_to_remove(&self) -> usize {
+    pub fn try_delete_all_versions(&self) -> usize {
         let bypass = ("x-amz-bypass-governance-retention", "true");
         let bypass = BTreeMap::from([(bypass.0.to_string(), bypass.1.to_string())]);
         let versions = self.versions(BUCKET).into_iter();
@@ -125,12 +125,12 @@ impl S3 {
 
     /// Returns the environment variables for a client. They confine it to loopback servers.
     #[must_use]
-    pub fn settings(&self) -> Vec<(&'static str, String)> {
-        self.settings_of(ADMINISTRATOR)
+    pub fn client_env(&self) -> Vec<(&'static str, String)> {
+        self.client_env_for(ADMINISTRATOR)
     }
 
     #[must_use]
-    pub fn settings_of(&self, (user, password): (&str, &str)) -> Vec<(&'static str, String)> {
+    pub fn client_env_for(&self, (user, password): (&str, &str)) -> Vec<(&'static str, String)> {
         let mut settings = addresses(&self.address, &self.others.address);
         settings.push(("AWS_ACCESS_KEY_ID", user.into()));
         settings.push(("AWS_SECRET_ACCESS_KEY", password.into()));
@@ -138,7 +138,7 @@ impl S3 {
     }
 }
 
-impl Drop for S3 {
+impl Drop for TestS3Server {
     fn drop(&mut self) {
         let _ = self.process.kill();
         let _ = self.process.wait();
@@ -159,7 +159,11 @@ pub fn addresses(store: &str, others: &str) -> Vec<(&'static str, String)> {
 
 /// Forwards a request to a store with `what` as its request line, signed as the administrator.
 #[must_use]
-pub fn pass_on_as_administrator(address: &str, request: &mut Request, what: &str) -> Vec<u8> {
+pub fn forward_as_administrator(
+    address: &str,
+    request: &mut ReceivedRequest,
+    what: &str,
+) -> Vec<u8> {
     let body = request.body();
     ask_as_administrator(address, what, &request.headers, &body)
 }

@@ -22,7 +22,7 @@ pub struct Pki {
 pub struct CertificateAuthority(CertifiedIssuer<'static, KeyPair>);
 
 #[derive(Debug, Clone, Copy)]
-pub struct Subject<'s> {
+pub struct CertificateSubject<'s> {
     /// Common name, which is the user name for etcd and Kubernetes.
     pub name: &'s str,
     /// Organization, which is the group for Kubernetes.
@@ -41,7 +41,7 @@ impl CertificateAuthority {
     }
 
     /// Returns a new certificate and its key as PEM.
-    pub fn issue(&self, subject: Subject<'_>) -> (String, String) {
+    pub fn issue(&self, subject: CertificateSubject<'_>) -> (String, String) {
         let hosts: Vec<_> = subject.hosts.iter().map(ToString::to_string).collect();
         let mut params = CertificateParams::new(hosts).unwrap();
         params.extended_key_usages = vec![
@@ -86,11 +86,11 @@ pub fn self_signed(until_year: i32, usage: ExtendedKeyUsagePurpose) -> (String, 
 impl Pki {
     /// Writes all files to `dir`, signed by a new CA.
     pub fn create(dir: &Path) -> Pki {
-        Pki::by(&CertificateAuthority::new(), dir)
+        Pki::signed_by(&CertificateAuthority::new(), dir)
     }
 
     /// Writes all files to `dir`, signed by `ca`.
-    pub fn by(ca: &CertificateAuthority, dir: &Path) -> Pki {
+    pub fn signed_by(ca: &CertificateAuthority, dir: &Path) -> Pki {
         let ca = &ca.0;
         let file = |name: &str, text: String| {
             let path = dir.join(name);

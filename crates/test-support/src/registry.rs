@@ -1,6 +1,6 @@
 //! Runs a private image registry with TLS and optional password authentication.
 
-use crate::pki::{CertificateAuthority, Subject};
+use crate::pki::{CertificateAuthority, CertificateSubject};
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -12,7 +12,7 @@ const HTPASSWD: &str = "reader:$2a$05$jO2AhdK6gr4iOot60PyyhuYM/jSulPfC.R9x30hNSx
 
 /// Who may use a registry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Users {
+pub enum RegistryAccess {
     Everyone,
     /// Only [`USER`].
     WithPassword,
@@ -20,7 +20,7 @@ pub enum Users {
 
 /// A running registry, killed on drop.
 #[derive(Debug)]
-pub struct Registry {
+pub struct TestRegistry {
     process: Child,
     /// The host and port, as used in image references.
     pub address: String,
@@ -30,17 +30,22 @@ pub struct Registry {
     pub login: PathBuf,
 }
 
-impl Registry {
+impl TestRegistry {
     /// Starts a registry on a free port of `ip`, with its files in `dir`. `command` may run it in
     /// another network.
-    pub fn start(mut command: Command, ip: &str, dir: &Path, users: Users) -> Registry {
+    pub fn start(
+        mut command: Command,
+        ip: &str,
+        dir: &Path,
+        users: RegistryAccess,
+    ) -> TestRegistry {
         let file = |name: &str, text: &str| {
             let path = dir.join(name);
             std::fs::write(&path, text).unwrap();
             path
         };
         let authority = CertificateAuthority::new();
-        let (cert, key) = authority.issue(Subject {
+        let (cert, key) = authority.issue(CertificateSubject {
             name: "registry",
             organization: None,
             hosts: &[ip],
@@ -48,8 +53,8 @@ impl Registry {
         let (cert, key) = (file("registry.crt", &cert), file("registry.key", &key));
         let passwords = file("htpasswd", HTPASSWD);
         let auth = match users {
-            Users::Everyone => String::new(),
-            Users::WithPassword => format!(
+            RegistryAccess::Everyone => String::new(),
+            RegistryAccess::WithPassword => format!(
                 "auth: {{htpasswd: {{realm: tests, path: {}}}}}\n",
                 passwords.display()
             ),
@@ -81,7 +86,7 @@ impl Registry {
             .expect("the registry says where it listens");
         // The registry blocks unless its log is drained.
         std::thread::spawn(move || log.for_each(drop));
-        Registry {
+        TestRegistry {
             process,
             ca: file("ca.crt", &authority.pem()),
             login: file("config.json", &login(&address)),
@@ -95,7 +100,7 @@ fn login(address: &str) -> String {
     format!("{{\"auths\": {{\"{address}\": {{\"auth\": \"cmVhZGVyOm9mLXRoZS10ZXN0cw==\"}}}}}}")
 }
 
-impl Drop for Registry {
+impl Drop for TestRegistry {
     fn drop(&mut self) {
         let _ = self.process.kill();
         let _ = self.process.wait();

@@ -17,7 +17,7 @@ pub const SLOWNESS: &str = "LIFEBOAT_TEST_SLOWNESS";
 
 /// Scales a timeout by [`SLOWNESS`].
 #[must_use]
-pub fn patience(usual: std::time::Duration) -> std::time::Duration {
+pub fn scaled_timeout(usual: std::time::Duration) -> std::time::Duration {
     let slowness = std::env::var(SLOWNESS).ok();
     usual * slowness.and_then(|times| times.parse().ok()).unwrap_or(1)
 }

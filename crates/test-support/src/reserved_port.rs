@@ -38,7 +38,7 @@ mod tests {
     use std::net::{TcpListener, TcpStream};
 
     #[test]
-    fn a_reserved_port_is_for_the_server_it_is_for() {
+    fn reserved_port_is_bindable_but_never_reassigned() {
         let reserved = ReservedPort::new();
         let address = (Ipv4Addr::LOCALHOST, reserved.number());
         assert!(TcpStream::connect(address).is_err(), "nobody is there yet");

@@ -12,23 +12,23 @@ const YOUNG: Duration = Duration::from_secs(60);
 
 /// A directory that is removed on drop.
 #[derive(Debug)]
-pub struct ScratchDir {
+pub struct TestDir {
     dir: TempDir,
     _lock: File,
 }
 
-impl ScratchDir {
+impl TestDir {
     /// Creates a temporary directory, after removing stale ones with the same prefix.
     #[must_use]
-    pub fn create(prefix: &str) -> ScratchDir {
-        clear_left(prefix);
+    pub fn create(prefix: &str) -> TestDir {
+        remove_stale_dirs(prefix);
         let dir = tempfile::Builder::new().prefix(prefix).tempdir().unwrap();
         // Lock the file before naming it. Otherwise another thread could remove the directory.
         let unnamed = dir.path().join(".new");
         let lock = File::create(&unnamed).unwrap();
         lock.lock().unwrap();
         std::fs::rename(unnamed, dir.path().join(LOCK)).unwrap();
-        ScratchDir { dir, _lock: lock }
+        TestDir { dir, _lock: lock }
     }
 
     #[must_use]
@@ -38,7 +38,7 @@ impl ScratchDir {
 }
 
 /// Removes the unused directories with this prefix and returns their paths.
-pub fn clear_left(prefix: &str) -> Vec<PathBuf> {
+pub fn remove_stale_dirs(prefix: &str) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(std::env::temp_dir())
         .into_iter()
         .flatten();
@@ -69,17 +69,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_killed_test_left_is_cleared_and_what_is_in_use_is_not() {
+    fn removes_only_stale_dirs() {
         let prefix = format!("lifeboat-scratch-test-{}-", std::process::id());
-        let used = ScratchDir::create(&prefix);
-        let left = ScratchDir::create(&prefix);
+        let used = TestDir::create(&prefix);
+        let left = TestDir::create(&prefix);
         let path = left.path().to_path_buf();
         // Simulate a killed process: the directory is unlocked but still exists.
-        let ScratchDir { dir, _lock } = left;
+        let TestDir { dir, _lock } = left;
         drop(_lock);
         let kept = dir.keep();
         assert_eq!(kept, path);
-        assert_eq!(clear_left(&prefix), std::slice::from_ref(&path));
+        assert_eq!(remove_stale_dirs(&prefix), std::slice::from_ref(&path));
         assert!(!path.exists() && used.path().exists());
     }
 }

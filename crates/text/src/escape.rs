@@ -5,7 +5,8 @@ use serde::Serialize;
 /// Escapes control characters and bidirectional overrides, except line feeds.
 #[must_use]
 pub fn printable(text: &str) -> String {
-    let is_plain = |char: char| char == '\n' || !(char.is_control() || reorders(char));
+    let is_plain =
+        |char: char| char == '\n' || !(char.is_control() || is_bidi_or_line_separator(char));
     let mut plain = String::with_capacity(text.len());
     for char in text.chars() {
         if is_plain(char) {
@@ -19,20 +20,22 @@ pub fn printable(text: &str) -> String {
 
 /// Serializes a value as indented JSON that is safe to print.
 pub fn json(value: &impl Serialize) -> serde_json::Result<String> {
-    Ok(escaped(&serde_json::to_string_pretty(value)?) + "\n")
+    Ok(escape_json_controls(&serde_json::to_string_pretty(value)?) + "\n")
 }
 
 pub fn json_line(value: &impl Serialize) -> serde_json::Result<String> {
-    Ok(escaped(&serde_json::to_string(value)?))
+    Ok(escape_json_controls(&serde_json::to_string(value)?))
 }
 
 /// Escapes the characters that JSON allows but a terminal would interpret.
-fn escaped(json: &str) -> String {
+fn escape_json_controls(json: &str) -> String {
     let mut plain = String::with_capacity(json.len());
     for char in json.chars() {
         match char {
             '\u{7f}'..='\u{9f}' => plain += &format!("\\u{:04x}", u32::from(char)),
-            char if reorders(char) => plain += &format!("\\u{:04x}", u32::from(char)),
+            char if is_bidi_or_line_separator(char) => {
+                plain += &format!("\\u{:04x}", u32::from(char))
+            }
             char => plain.push(char),
         }
     }
@@ -40,7 +43,7 @@ fn escaped(json: &str) -> String {
 }
 
 /// Returns whether a character changes the text direction or ends a line in some terminals.
-fn reorders(char: char) -> bool {
+fn is_bidi_or_line_separator(char: char) -> bool {
     matches!(char, '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
@@ -79,20 +82,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn json_has_no_character_that_commands_a_terminal_and_is_the_same_value() {
+    fn json_escapes_controls_and_round_trips() {
         let value = "a\u{9b}2J\u{7f}\u{202e}\u{1b}ä\n";
         for json in [json(&value).unwrap(), json_line(&value).unwrap()] {
             assert!(
                 !json
                     .trim_end()
-                    .contains(|c: char| c.is_control() || reorders(c))
+                    .contains(|c: char| c.is_control() || is_bidi_or_line_separator(c))
             );
             assert_eq!(serde_json::from_str::<String>(&json).unwrap(), value);
         }
     }
 
     #[test]
-    fn a_size_has_the_unit_in_which_it_is_short() {
+    fn size_picks_shortest_unit() {
         for (bytes, text) in [
             (0, "0 B"),
             (1023, "1023 B"),

@@ -21,7 +21,7 @@ impl Instruction {
 
 /// Numbers the steps. Each command is on its own line, so that it can be copied.
 #[must_use]
-pub fn numbered(steps: &[Instruction]) -> Vec<String> {
+pub fn format_numbered(steps: &[Instruction]) -> Vec<String> {
     let mut lines = Vec::new();
     for (number, step) in (1..).zip(steps) {
         lines.push(format!("{number}. {}", step.text));

@@ -1,12 +1,12 @@
 //! Defines the result of an upgrade check.
 
-use crate::finding::{Finding, sort};
+use crate::finding::{UpgradeFinding, sort_findings};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 /// The result of an upgrade check. Scripts depend on its JSON form.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Answer {
+pub struct UpgradeReport {
     /// The nodes whose backups were read.
     pub nodes: Vec<String>,
     /// The point in time at which the objects were captured.
@@ -28,21 +28,21 @@ pub struct Answer {
     /// Whether that table covers the target version.
     pub is_known: bool,
     /// In the order in which to fix them.
-    pub findings: Vec<Finding>,
+    pub findings: Vec<UpgradeFinding>,
     /// What could not be checked, and why.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub not_checked: Vec<String>,
 }
 
-impl Answer {
+impl UpgradeReport {
     /// Returns whether the target version is covered and no finding blocks the upgrade.
     #[must_use]
-    pub fn is_free(&self) -> bool {
-        self.is_known && self.blocking() == 0
+    pub fn is_unblocked(&self) -> bool {
+        self.is_known && self.blocking_count() == 0
     }
 
     #[must_use]
-    pub fn blocking(&self) -> usize {
+    pub fn blocking_count(&self) -> usize {
         self.findings.iter().filter(|one| one.blocks).count()
     }
 }
@@ -50,14 +50,14 @@ impl Answer {
 /// Merges the reports of several nodes, as each has its own files and member. `answers` must start
 /// with the latest. Returns `None` if it is empty.
 #[must_use]
-pub fn merged(answers: Vec<Answer>) -> Option<Answer> {
+pub fn merge_reports(answers: Vec<UpgradeReport>) -> Option<UpgradeReport> {
     let mut answers = answers.into_iter();
     let mut all = answers.next()?;
     for answer in answers {
         all.nodes.extend(answer.nodes);
         for finding in answer.findings {
             let is_same =
-                |one: &Finding| one.check == finding.check && one.subject == finding.subject;
+                |one: &UpgradeFinding| one.check == finding.check && one.subject == finding.subject;
             if !all.findings.iter().any(is_same) {
                 all.findings.push(finding);
             }
@@ -68,6 +68,6 @@ pub fn merged(answers: Vec<Answer>) -> Option<Answer> {
             }
         }
     }
-    sort(&mut all.findings);
+    sort_findings(&mut all.findings);
     Some(all)
 }

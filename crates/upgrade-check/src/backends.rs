@@ -1,6 +1,6 @@
 //! Tracks whether the Services that the API server calls have ready endpoints.
 
-use crate::seen::{Seen, list, short};
+use crate::seen::{ObservedObject, array_at, truncate_name};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 const MAX_SERVICES: usize = 10_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum State {
+pub(crate) enum BackendState {
     Ready,
     NoService,
     NoEndpoint,
@@ -25,7 +25,7 @@ struct Backend {
 pub(crate) struct Backends(BTreeMap<(String, String), Backend>);
 
 impl Backends {
-    pub(crate) fn want(&mut self, service: &Service) {
+    pub(crate) fn track(&mut self, service: &ServiceRef) {
         if self.0.len() < MAX_SERVICES {
             let key = (service.namespace.clone(), service.name.clone());
             self.0.entry(key).or_default();
@@ -33,7 +33,7 @@ impl Backends {
     }
 
     /// Returns whether an object may concern a tracked Service.
-    pub(crate) fn wants(&self, seen: &Seen<'_>) -> bool {
+    pub(crate) fn wants(&self, seen: &ObservedObject<'_>) -> bool {
         let Some(namespace) = seen.namespace else {
             return false;
         };
@@ -51,7 +51,7 @@ impl Backends {
         }
     }
 
-    pub(crate) fn see(&mut self, seen: &Seen<'_>) {
+    pub(crate) fn observe(&mut self, seen: &ObservedObject<'_>) {
         let name = match seen.resource {
             "specs" => Some(seen.name),
             "endpointslices" => seen.text("/metadata/labels/kubernetes.io~1service-name"),
@@ -71,7 +71,7 @@ impl Backends {
             let is_ready = |endpoint: &Value| {
                 endpoint.pointer("/conditions/ready") != Some(&Value::Bool(false))
             };
-            backend.is_ready |= list(seen.object, "/endpoints").iter().any(is_ready);
+            backend.is_ready |= array_at(seen.object, "/endpoints").iter().any(is_ready);
         }
     }
 
@@ -80,46 +80,46 @@ impl Backends {
         self.0.values().any(|one| one.exists && !one.is_ready)
     }
 
-    pub(crate) fn state(&self, service: &Service) -> State {
+    pub(crate) fn state(&self, service: &ServiceRef) -> BackendState {
         let key = (service.namespace.clone(), service.name.clone());
         match self.0.get(&key) {
-            Some(Backend { exists: false, .. }) => State::NoService,
+            Some(Backend { exists: false, .. }) => BackendState::NoService,
             Some(Backend {
                 is_ready: false, ..
-            }) => State::NoEndpoint,
+            }) => BackendState::NoEndpoint,
             // An untracked Service is assumed to be ready.
-            _ => State::Ready,
+            _ => BackendState::Ready,
         }
     }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Service {
+pub(crate) struct ServiceRef {
     pub(crate) namespace: String,
     pub(crate) name: String,
 }
 
-impl Service {
-    pub(crate) fn of(value: Option<&Value>) -> Option<Self> {
-        let text = |name| Some(short(value?.get(name)?.as_str()?));
-        Some(Service {
+impl ServiceRef {
+    pub(crate) fn from_json(value: Option<&Value>) -> Option<Self> {
+        let text = |name| Some(truncate_name(value?.get(name)?.as_str()?));
+        Some(ServiceRef {
             namespace: text("namespace")?,
             name: text("name")?,
         })
     }
 }
 
-impl std::fmt::Display for Service {
+impl std::fmt::Display for ServiceRef {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}/{}", self.namespace, self.name)
     }
 }
 
 /// Describes a state, completing a sentence that begins with "the Service X".
-pub(crate) fn problem(state: State) -> Option<&'static str> {
+pub(crate) fn describe_problem(state: BackendState) -> Option<&'static str> {
     match state {
-        State::Ready => None,
-        State::NoService => Some("does not exist"),
-        State::NoEndpoint => Some("has no ready endpoints"),
+        BackendState::Ready => None,
+        BackendState::NoService => Some("does not exist"),
+        BackendState::NoEndpoint => Some("has no ready endpoints"),
     }
 }

@@ -1,7 +1,7 @@
 //! Finds PodDisruptionBudgets that keep a node from being drained.
 
-use crate::finding::{Breaks, Certainty, DISRUPTION_BUDGETS, Finding};
-use crate::seen::{Seen, short};
+use crate::finding::{Certainty, DISRUPTION_BUDGETS, FailurePhase, UpgradeFinding};
+use crate::seen::{ObservedObject, truncate_name};
 use crate::selector::selects;
 use crate::upgrade::{Distribution, Upgrade};
 use jiff::{SignedDuration, Timestamp};
@@ -15,15 +15,15 @@ const MAX_BUDGETS: usize = 1000;
 const MAX_LABELS_BYTES: usize = 1 << 20;
 
 /// Longer than a pod restart. Shorter blockages are not reported.
-const LASTS: SignedDuration = SignedDuration::from_hours(1);
+const MIN_BLOCKED_DURATION: SignedDuration = SignedDuration::from_hours(1);
 /// Longer than a rollout. Longer blockages are considered certain.
-const STAYS: SignedDuration = SignedDuration::from_hours(24);
+const CERTAINLY_BLOCKED_AFTER: SignedDuration = SignedDuration::from_hours(24);
 
-const WAITS: &str = "`kubectl drain` will hang indefinitely";
+const DRAIN_HANGS: &str = "`kubectl drain` will hang indefinitely";
 
 /// The state of a budget that allows no disruptions.
 #[derive(Debug)]
-struct Blocked {
+struct BlockedStatus {
     pods: u64,
     since: Option<Timestamp>,
     /// Whether it allows none even when all pods are healthy.
@@ -36,7 +36,7 @@ struct Budget {
     namespace: String,
     name: String,
     selector: Value,
-    blocked: Option<Blocked>,
+    blocked: Option<BlockedStatus>,
 }
 
 /// A Deployment, StatefulSet or DaemonSet, and the labels of its pods.
@@ -59,7 +59,7 @@ pub(crate) struct Budgets {
 }
 
 impl Budgets {
-    pub(crate) fn wants(seen: &Seen<'_>) -> bool {
+    pub(crate) fn wants(seen: &ObservedObject<'_>) -> bool {
         let wanted = [
             "poddisruptionbudgets",
             "daemonsets",
@@ -69,10 +69,10 @@ impl Budgets {
         wanted.contains(&seen.resource)
     }
 
-    pub(crate) fn see(&mut self, seen: &Seen<'_>) {
+    pub(crate) fn observe(&mut self, seen: &ObservedObject<'_>) {
         match seen.resource {
-            "poddisruptionbudgets" => self.see_budget(seen),
-            "daemonsets" | "deployments" | "statefulsets" => self.see_workload(seen),
+            "poddisruptionbudgets" => self.observe_budget(seen),
+            "daemonsets" | "deployments" | "statefulsets" => self.observe_workload(seen),
             _ => {}
         }
     }
@@ -83,24 +83,24 @@ impl Budgets {
             || self.all.len() >= MAX_BUDGETS
     }
 
-    fn see_budget(&mut self, seen: &Seen<'_>) {
+    fn observe_budget(&mut self, seen: &ObservedObject<'_>) {
         let selector = seen.at("/spec/selector").cloned().unwrap_or_default();
-        if self.all.len() >= MAX_BUDGETS || !has_room_for(&mut self.selectors_bytes, &selector) {
+        if self.all.len() >= MAX_BUDGETS || !reserve_bytes(&mut self.selectors_bytes, &selector) {
             return;
         }
         self.all.push(Budget {
             namespace: seen.namespace.unwrap_or_default().into(),
-            name: short(seen.name),
+            name: truncate_name(seen.name),
             selector,
-            blocked: Blocked::of(seen),
+            blocked: BlockedStatus::from_budget(seen),
         });
     }
 
-    fn see_workload(&mut self, seen: &Seen<'_>) {
+    fn observe_workload(&mut self, seen: &ObservedObject<'_>) {
         let labels = seen.at("/spec/template/metadata/labels");
         let labels = labels.cloned().unwrap_or_default();
         let is_off = seen.at("/spec/replicas").and_then(Value::as_u64) == Some(0);
-        if is_off || !has_room_for(&mut self.labels_bytes, &labels) {
+        if is_off || !reserve_bytes(&mut self.labels_bytes, &labels) {
             return;
         }
         let kind = seen.resource.trim_end_matches('s');
@@ -109,7 +109,7 @@ impl Budgets {
             .entry(namespace.into())
             .or_default()
             .push(Workload {
-                name: format!("{kind}/{}", short(seen.name)),
+                name: format!("{kind}/{}", truncate_name(seen.name)),
                 labels,
                 is_daemon_set: kind == "daemonset",
             });
@@ -126,7 +126,7 @@ impl Budgets {
         upgrade: &Upgrade,
         nodes: u64,
         at: Timestamp,
-        out: &mut Vec<Finding>,
+        out: &mut Vec<UpgradeFinding>,
     ) {
         // A single node is not drained, because its pods have nowhere to go.
         if nodes < 2 {
@@ -148,19 +148,19 @@ impl Budgets {
         }
         let several = budgets_of.iter().filter(|(_, budgets)| budgets.len() > 1);
         out.extend(several.map(|((namespace, workload), budgets)| {
-            several_budgets(namespace, workload, budgets, upgrade)
+            overlapping_budgets_finding(namespace, workload, budgets, upgrade)
         }));
     }
 }
 
-fn has_room_for(used_bytes: &mut usize, labels: &Value) -> bool {
-    const OTHERS_BYTES: usize = 64;
-    *used_bytes += labels.to_string().len() + OTHERS_BYTES;
+fn reserve_bytes(used_bytes: &mut usize, labels: &Value) -> bool {
+    const OVERHEAD_BYTES: usize = 64;
+    *used_bytes += labels.to_string().len() + OVERHEAD_BYTES;
     *used_bytes <= MAX_LABELS_BYTES
 }
 
-impl Blocked {
-    fn of(seen: &Seen<'_>) -> Option<Self> {
+impl BlockedStatus {
+    fn from_budget(seen: &ObservedObject<'_>) -> Option<Self> {
         let pods = number(seen, "/status/expectedPods");
         let healthy = number(seen, "/status/currentHealthy");
         let evicts_unhealthy =
@@ -178,11 +178,11 @@ impl Blocked {
             return None;
         }
         let since = condition.and_then(|one| one["lastTransitionTime"].as_str());
-        Some(Blocked {
+        Some(BlockedStatus {
             pods,
             since: since.and_then(|since| since.parse().ok()),
             is_permanent: number(seen, "/status/desiredHealthy") >= pods,
-            is_of_operator: is_of_operator(seen),
+            is_of_operator: is_operator_managed(seen),
         })
     }
 }
@@ -190,7 +190,7 @@ impl Blocked {
 /// Returns whether an operator manages the budget and lifts it when eviction is safe. Longhorn's
 /// budgets have no owner, so they are recognized by their selector (longhorn/longhorn-manager:
 /// `controller/instance_manager_controller.go`).
-fn is_of_operator(seen: &Seen<'_>) -> bool {
+fn is_operator_managed(seen: &ObservedObject<'_>) -> bool {
     const LONGHORN: &str = "longhorn.io/";
     let owners = seen.list("/metadata/ownerReferences");
     let labels = seen.at("/spec/selector/matchLabels");
@@ -207,18 +207,18 @@ fn is_of_operator(seen: &Seen<'_>) -> bool {
 
 /// Reports pods with several budgets, which cannot be evicted (kubernetes/kubernetes:
 /// `pkg/registry/core/pod/storage/eviction.go`).
-fn several_budgets(
+fn overlapping_budgets_finding(
     namespace: &str,
     workload: &str,
     budgets: &[&Budget],
     upgrade: &Upgrade,
-) -> Finding {
+) -> UpgradeFinding {
     let names: Vec<_> = budgets.iter().map(|one| one.name.as_str()).collect();
-    Finding {
+    UpgradeFinding {
         check: DISRUPTION_BUDGETS.into(),
         subject: format!("{namespace}/{workload}"),
-        blocks: drains(upgrade),
-        breaks: Breaks::During,
+        blocks: drains_nodes(upgrade),
+        breaks: FailurePhase::During,
         certainty: Certainty::Certain,
         problem: format!(
             "Pods belonging to {workload} in namespace {namespace} match multiple \
@@ -239,17 +239,22 @@ fn several_budgets(
 }
 
 /// k3s and RKE2 upgrade a node without draining it.
-fn drains(upgrade: &Upgrade) -> bool {
+fn drains_nodes(upgrade: &Upgrade) -> bool {
     !matches!(upgrade.distribution, Distribution::K3s | Distribution::Rke2)
 }
 
 impl Budget {
     /// Returns `None` if the blockage is probably transient.
-    fn finding(&self, blocked: &Blocked, upgrade: &Upgrade, at: Timestamp) -> Option<Finding> {
+    fn finding(
+        &self,
+        blocked: &BlockedStatus,
+        upgrade: &Upgrade,
+        at: Timestamp,
+    ) -> Option<UpgradeFinding> {
         let Budget {
             namespace, name, ..
         } = self;
-        let Blocked {
+        let BlockedStatus {
             pods,
             since,
             is_permanent,
@@ -258,7 +263,7 @@ impl Budget {
         let lasted = since.map(|since| at.duration_since(since));
         let lasts =
             |least: SignedDuration| *is_permanent || lasted.is_some_and(|lasted| lasted >= least);
-        if !lasts(LASTS) {
+        if !lasts(MIN_BLOCKED_DURATION) {
             return None;
         }
         let reason = match is_permanent {
@@ -282,7 +287,7 @@ impl Budget {
                 describe,
             ),
             (false, true) => (
-                WAITS,
+                DRAIN_HANGS,
                 "Change the budget to allow one unavailable pod. If the workload has only \
                  one pod, evicting it causes downtime, so check with the workload's owner \
                  or add a second replica first.",
@@ -291,17 +296,17 @@ impl Budget {
                     .option("-p", r#"{"spec":{"minAvailable":null,"maxUnavailable":1}}"#),
             ),
             (false, false) => (
-                WAITS,
+                DRAIN_HANGS,
                 "Fix the pods that are not ready. To see which pods the budget covers:",
                 describe,
             ),
         };
-        let is_certain = !is_of_operator && lasts(STAYS);
-        Some(Finding {
+        let is_certain = !is_of_operator && lasts(CERTAINLY_BLOCKED_AFTER);
+        Some(UpgradeFinding {
             check: DISRUPTION_BUDGETS.into(),
             subject: format!("{namespace}/{name}"),
-            blocks: drains(upgrade) && is_certain,
-            breaks: Breaks::During,
+            blocks: drains_nodes(upgrade) && is_certain,
+            breaks: FailurePhase::During,
             certainty: match is_certain {
                 true => Certainty::Certain,
                 false => Certainty::Possible,
@@ -316,6 +321,6 @@ impl Budget {
     }
 }
 
-fn number(seen: &Seen<'_>, path: &str) -> u64 {
+fn number(seen: &ObservedObject<'_>, path: &str) -> u64 {
     seen.at(path).and_then(Value::as_u64).unwrap_or_default()
 }

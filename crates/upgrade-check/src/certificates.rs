@@ -1,13 +1,13 @@
 //! Finds control-plane certificates that expire soon. A kubeadm upgrade needs them to be valid, and
 //! renews them for a year.
 
-use crate::finding::{Breaks, CERTIFICATES, Certainty, Finding};
+use crate::finding::{CERTIFICATES, Certainty, FailurePhase, UpgradeFinding};
 use crate::upgrade::{Distribution, Upgrade};
 use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeMap;
 use x509_cert::Certificate;
 
-const SOON: SignedDuration = SignedDuration::from_hours(30 * 24);
+const EXPIRY_WARNING_PERIOD: SignedDuration = SignedDuration::from_hours(30 * 24);
 
 /// The certificates that kubeadm generates, relative to the PKI directory
 /// (kubernetes.io/docs/tasks/administer-cluster/kubeadm/kubeadm-certs). Other files may be
@@ -22,7 +22,7 @@ const FILES: [&str; 7] = [
     "etcd/healthcheck-client.crt",
 ];
 
-pub(crate) fn is_wanted(path: &str) -> bool {
+pub(crate) fn is_kubeadm_certificate(path: &str) -> bool {
     let directories = ["etc/kubernetes/pki/", "etc/kubernetes/ssl/"];
     let mut rest = directories.iter().filter_map(|dir| path.strip_prefix(dir));
     rest.any(|rest| FILES.contains(&rest))
@@ -32,26 +32,28 @@ pub(crate) fn findings(
     upgrade: &Upgrade,
     files: &BTreeMap<String, String>,
     (node, now): (&str, Timestamp),
-    out: &mut Vec<Finding>,
+    out: &mut Vec<UpgradeFinding>,
 ) {
     // Other distributions renew their certificates at startup.
     if !matches!(upgrade.distribution, Distribution::Kubeadm { .. }) {
         return;
     }
-    let ends = files.iter().filter(|(path, _)| is_wanted(path));
-    let ends = ends.filter_map(|(path, text)| Some((end_of(text)?, path)));
+    let ends = files
+        .iter()
+        .filter(|(path, _)| is_kubeadm_certificate(path));
+    let ends = ends.filter_map(|(path, text)| Some((certificate_expiry(text)?, path)));
     let Some((end, path)) = ends.min() else {
         return;
     };
-    if end.duration_since(now) > SOON {
+    if end.duration_since(now) > EXPIRY_WARNING_PERIOD {
         return;
     }
     let is_over = end <= now;
-    out.push(Finding {
+    out.push(UpgradeFinding {
         check: CERTIFICATES.into(),
         subject: node.into(),
         blocks: is_over,
-        breaks: Breaks::Before,
+        breaks: FailurePhase::Before,
         certainty: Certainty::Certain,
         problem: format!(
             "Certificate /{path} on node {node} {} on {}. Other control-plane certificates may \
@@ -71,7 +73,7 @@ pub(crate) fn findings(
 }
 
 /// Returns when the first certificate in a PEM file expires.
-fn end_of(text: &str) -> Option<Timestamp> {
+fn certificate_expiry(text: &str) -> Option<Timestamp> {
     let all = Certificate::load_pem_chain(text.as_bytes()).ok()?;
     let end = all.first()?.tbs_certificate().validity().not_after;
     Timestamp::from_second(end.to_unix_duration().as_secs().try_into().ok()?).ok()

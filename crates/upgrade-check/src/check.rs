@@ -3,36 +3,38 @@
 //! A first pass reads the few objects that determine the current version and which other objects
 //! matter, so that the second pass does not need to keep objects in memory.
 
-use crate::answer::Answer;
+use crate::answer::UpgradeReport;
 use crate::backends::Backends;
 use crate::budgets::Budgets;
 use crate::certificates;
-use crate::etcd::Etcd;
-use crate::finding::{BOOTSTRAP_TOKEN, Breaks, Certainty, Few, Finding, sort};
-use crate::flags::{Flags, KUBELET_FLAGS, is_of_rancher};
+use crate::etcd::EtcdUpgradeState;
+use crate::finding::{
+    BOOTSTRAP_TOKEN, Certainty, FailurePhase, NameSample, UpgradeFinding, sort_findings,
+};
+use crate::flags::{Flags, KUBELET_FLAGS, is_rancher_config};
 use crate::legacy_crds;
 use crate::nodes::Nodes;
 use crate::policies::Policies;
 use crate::releases::releases;
-use crate::seen::Seen;
+use crate::seen::ObservedObject;
 use crate::stored::StoredVersions;
-use crate::upgrade::{Distribution, Upgrade, etcd_of};
-use crate::version::{EtcdVersion, Version, VersionError};
+use crate::upgrade::{Distribution, Upgrade, bundled_etcd};
+use crate::version::{EtcdVersion, KubernetesVersion, VersionError};
 use crate::volumes::Volumes;
-use crate::webhooks::{KUBE_SYSTEM, NODE_LEASES, RESTARTS_WITHIN, Webhooks};
+use crate::webhooks::{KUBE_SYSTEM, NODE_LEASES, RESTART_GRACE_PERIOD, Webhooks};
 use crate::writers::{self, Writers};
 use jiff::Timestamp;
 use std::collections::BTreeMap;
 
 /// The inputs of the check other than the cluster's objects.
 #[derive(Debug, Clone)]
-pub struct Facts {
+pub struct UpgradeCheckInput {
     /// The node that the etcd data and files come from.
     pub node: String,
     pub now: Timestamp,
     /// The point in time at which the objects were captured.
     pub at: Timestamp,
-    pub etcd: Etcd,
+    pub etcd: EtcdUpgradeState,
     /// Whether the archived token decrypts the k3s or RKE2 bootstrap data. `None` if not
     /// applicable.
     pub opens_bootstrap: Option<bool>,
@@ -41,21 +43,21 @@ pub struct Facts {
 }
 
 /// The first pass over the objects.
-pub struct Survey {
-    facts: Facts,
+pub struct UpgradeSurvey {
+    facts: UpgradeCheckInput,
     nodes: Nodes,
     flags: Flags,
     webhooks: Webhooks,
     stored: StoredVersions,
     backends: Backends,
     is_openshift: bool,
-    legacy_crds: Vec<Finding>,
+    legacy_crds: Vec<UpgradeFinding>,
 }
 
-impl Survey {
+impl UpgradeSurvey {
     #[must_use]
-    pub fn new(facts: Facts) -> Self {
-        Survey {
+    pub fn new(facts: UpgradeCheckInput) -> Self {
+        UpgradeSurvey {
             facts,
             nodes: Nodes::default(),
             flags: Flags::default(),
@@ -85,29 +87,32 @@ impl Survey {
         }
     }
 
-    pub fn see(&mut self, seen: &Seen<'_>) {
+    pub fn observe(&mut self, seen: &ObservedObject<'_>) {
         match seen.resource {
-            "minions" => self.nodes.see(seen),
-            "configmaps" => self.flags.see(seen),
+            "minions" => self.nodes.observe(seen),
+            "configmaps" => self.flags.observe(seen),
             "apiextensions.k8s.io/customresourcedefinitions" => {
                 self.is_openshift |= seen.name.ends_with(".config.openshift.io")
                     && !legacy_crds::NAMES.contains(&seen.name);
                 self.legacy_crds.extend(legacy_crds::finding(seen));
-                self.stored.see_crd(seen, &mut self.backends);
+                self.stored.observe_crd(seen, &mut self.backends);
             }
-            _ => self.webhooks.see(seen),
+            _ => self.webhooks.observe(seen),
         }
     }
 
     /// Starts the second pass, for an upgrade to `to` or else to the next minor release. Fails if
     /// the current version is unknown or newer.
-    pub fn upgrade_to(mut self, to: Option<Version>) -> Result<Check, VersionError> {
+    pub fn upgrade_to(
+        mut self,
+        to: Option<KubernetesVersion>,
+    ) -> Result<UpgradeChecker, VersionError> {
         let from = self
             .nodes
             .version()
             .max(self.flags.version())
             .ok_or(VersionError::Unknown)?;
-        let to = to.unwrap_or_else(|| Version::of_minor(from.minor.saturating_add(1)));
+        let to = to.unwrap_or_else(|| KubernetesVersion::from_minor(from.minor.saturating_add(1)));
         if to.minor < from.minor
             || (to.minor == from.minor && to.patch.is_some_and(|to| Some(to) < from.patch))
         {
@@ -119,20 +124,21 @@ impl Survey {
             (None, kubeadm) => kubeadm.unwrap_or(Distribution::Other),
         };
         let is_kubeadm = matches!(distribution, Distribution::Kubeadm { .. });
-        self.webhooks.choose(is_kubeadm, &mut self.backends);
+        self.webhooks
+            .retain_relevant(is_kubeadm, &mut self.backends);
         let etcd = self.facts.etcd.version.as_deref();
-        Ok(Check {
+        Ok(UpgradeChecker {
             upgrade: Upgrade {
                 distribution,
                 from,
                 to,
                 oldest_kubelet: self.nodes.oldest().unwrap_or(from.minor).min(from.minor),
                 etcd: etcd.and_then(EtcdVersion::parse),
-                next_etcd: match (distribution, self.flags.chosen_etcd()) {
+                next_etcd: match (distribution, self.flags.pinned_etcd()) {
                     (Distribution::Kubeadm { has_etcd: true }, Some(chosen)) => {
                         Some(chosen.minor())
                     }
-                    _ => etcd_of(distribution, to),
+                    _ => bundled_etcd(distribution, to),
                 },
             },
             survey: self,
@@ -140,26 +146,26 @@ impl Survey {
             policies: Policies::default(),
             volumes: Volumes::default(),
             writers: Writers::default(),
-            unreadable: Few::default(),
+            unreadable: NameSample::default(),
         })
     }
 }
 
 /// The second pass, which checks every object against one target version.
-pub struct Check {
-    survey: Survey,
+pub struct UpgradeChecker {
+    survey: UpgradeSurvey,
     upgrade: Upgrade,
     budgets: Budgets,
     policies: Policies,
     volumes: Volumes,
     writers: Writers,
-    unreadable: Few,
+    unreadable: NameSample,
 }
 
-impl Check {
+impl UpgradeChecker {
     /// Returns whether the check needs the decoded object, not just its version.
     #[must_use]
-    pub fn wants(&self, seen: &Seen<'_>) -> bool {
+    pub fn wants(&self, seen: &ObservedObject<'_>) -> bool {
         // Node events are in the `default` namespace.
         (seen.resource == "events" && seen.namespace == Some("default"))
             || Budgets::wants(seen)
@@ -169,55 +175,57 @@ impl Check {
             || writers::wants(seen, &self.upgrade)
     }
 
-    pub fn see(&mut self, seen: &Seen<'_>) {
-        self.survey.stored.see(seen);
+    pub fn observe(&mut self, seen: &ObservedObject<'_>) {
+        self.survey.stored.observe(seen);
         if seen.object.is_some() {
             if seen.resource == "events" {
-                self.survey.nodes.see(seen);
+                self.survey.nodes.observe(seen);
             }
-            self.budgets.see(seen);
-            self.policies.see(seen);
-            self.volumes.see(seen);
-            self.survey.backends.see(seen);
+            self.budgets.observe(seen);
+            self.policies.observe(seen);
+            self.volumes.observe(seen);
+            self.survey.backends.observe(seen);
             if writers::wants(seen, &self.upgrade) {
-                self.writers.see(seen);
+                self.writers.observe(seen);
             }
         }
     }
 
     /// Records an object that could not be decoded.
-    pub fn cannot_read(&mut self, name: &str) {
+    pub fn record_unreadable(&mut self, name: &str) {
         self.unreadable.add(name);
     }
 
     /// Returns the resource whose earlier states show whether a problem persists, by its storage
     /// name, and how far back to read.
     #[must_use]
-    pub fn earlier(&self) -> Option<(&'static str, Timestamp)> {
+    pub fn needed_history(&self) -> Option<(&'static str, Timestamp)> {
         let at = self.survey.facts.at;
-        let restarts = at.checked_sub(RESTARTS_WITHIN).unwrap_or(at);
+        let restarts = at.checked_sub(RESTART_GRACE_PERIOD).unwrap_or(at);
         let has_problem = self.survey.backends.has_problem();
         has_problem.then_some(("endpointslices", restarts))
     }
 
-    /// Records an earlier state of an object requested by [`Check::earlier`].
-    pub fn see_earlier(&mut self, seen: &Seen<'_>) {
-        self.survey.backends.see(seen);
+    /// Records an earlier state of an object requested by [`UpgradeChecker::needed_history`].
+    pub fn observe_earlier(&mut self, seen: &ObservedObject<'_>) {
+        self.survey.backends.observe(seen);
     }
 
     /// Returns whether the check needs the file at this path in the archive.
     #[must_use]
     pub fn wants_file(path: &str) -> bool {
-        path == KUBELET_FLAGS || is_of_rancher(path) || certificates::is_wanted(path)
+        path == KUBELET_FLAGS
+            || is_rancher_config(path)
+            || certificates::is_kubeadm_certificate(path)
     }
 
     /// Builds the report. `files` maps archive paths to contents.
     #[must_use]
-    pub fn answer(self, files: &BTreeMap<String, String>) -> Answer {
-        let Check {
+    pub fn into_report(self, files: &BTreeMap<String, String>) -> UpgradeReport {
+        let UpgradeChecker {
             survey, upgrade, ..
         } = &self;
-        let Survey {
+        let UpgradeSurvey {
             facts,
             nodes,
             flags,
@@ -246,24 +254,24 @@ impl Check {
         self.policies.findings(&mut findings);
         certificates::findings(upgrade, files, (node, facts.now), &mut findings);
         self.writers.findings(upgrade, facts.at, &mut findings);
-        sort(&mut findings);
+        sort_findings(&mut findings);
         let newest = releases().newest;
         let is_known = upgrade.to.minor <= newest;
         let through = upgrade.from.minor.saturating_add(1)..upgrade.to.minor.min(newest + 1);
-        Answer {
+        UpgradeReport {
             nodes: vec![node.into()],
             at: facts.at,
             from: upgrade.from.to_string(),
             to: upgrade.to.to_string(),
             // API servers cannot skip minor releases (kubernetes.io/releases/version-skew-policy).
             through: through
-                .map(|minor| Version::of_minor(minor).to_string())
+                .map(|minor| KubernetesVersion::from_minor(minor).to_string())
                 .collect(),
             etcd: upgrade.etcd.map(|etcd| etcd.to_string()),
             next_etcd: upgrade
                 .next_etcd
                 .map(|(major, minor)| format!("{major}.{minor}")),
-            newest_known: Version::of_minor(newest).to_string(),
+            newest_known: KubernetesVersion::from_minor(newest).to_string(),
             is_known,
             findings,
             not_checked: self.not_checked(is_known),
@@ -306,12 +314,12 @@ impl Check {
     }
 }
 
-fn bootstrap_finding(node: &str) -> Finding {
-    Finding {
+fn bootstrap_finding(node: &str) -> UpgradeFinding {
+    UpgradeFinding {
         check: BOOTSTRAP_TOKEN.into(),
         subject: node.into(),
         blocks: true,
-        breaks: Breaks::After,
+        breaks: FailurePhase::After,
         certainty: Certainty::Certain,
         problem: format!(
             "The server token in the backup from {node} cannot decrypt the bootstrap \

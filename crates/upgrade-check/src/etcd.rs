@@ -3,88 +3,88 @@
 //! `content/en/blog/2025`).
 
 use crate::finding::{
-    Breaks, Certainty, ETCD_DOWNGRADE, ETCD_LEARNERS, ETCD_PATCH_RELEASE, ETCD_REMOVED_MEMBERS,
-    ETCD_V2_DATA, Few, Finding,
+    Certainty, ETCD_DOWNGRADE, ETCD_LEARNERS, ETCD_PATCH_RELEASE, ETCD_REMOVED_MEMBERS,
+    ETCD_V2_DATA, FailurePhase, NameSample, UpgradeFinding,
 };
-use crate::upgrade::{Brings, Distribution, Upgrade};
+use crate::upgrade::{Distribution, InstallsEtcd, Upgrade};
 use crate::version::EtcdVersion;
 use text::shell::ShellCommand;
 
 /// The first release that repairs the database's member list at startup.
-const CORRECTS: &str = "3.5.26";
+const FIRST_WITH_MEMBER_REPAIR: &str = "3.5.26";
 /// The latest kubeadm images of these releases in registry.k8s.io.
 const IMAGE_3_5: &str = "3.5.32-0";
 const IMAGE_3_6: &str = "3.6.13-0";
-const FIRST_BEFORE_3_7: EtcdVersion = EtcdVersion([3, 6, 11]);
+const MIN_VERSION_FOR_3_7: EtcdVersion = EtcdVersion([3, 6, 11]);
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Member {
+pub struct EtcdMemberSummary {
     pub id: u64,
     pub name: String,
     pub is_learner: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Etcd {
+pub struct EtcdUpgradeState {
     /// The version of this node's member.
     pub version: Option<String>,
     /// The members that etcd reports. 3.5 reads them from the v2 store, which snapshots lack.
-    pub listed: Option<Vec<Member>>,
+    pub listed: Option<Vec<EtcdMemberSummary>>,
     /// The members in the database, which etcd 3.6 treats as authoritative.
-    pub stored: Option<Vec<Member>>,
+    pub stored: Option<Vec<EtcdMemberSummary>>,
     /// The target version of a pending downgrade.
     pub downgrade: Option<String>,
     /// Whether the v2 store contains user data.
     pub has_v2_data: bool,
 }
 
-impl Etcd {
-    pub(crate) fn findings(&self, upgrade: &Upgrade, node: &str, out: &mut Vec<Finding>) {
+impl EtcdUpgradeState {
+    pub(crate) fn findings(&self, upgrade: &Upgrade, node: &str, out: &mut Vec<UpgradeFinding>) {
         if let Some(version) = &self.downgrade {
-            out.push(downgrade(version, upgrade, node));
+            out.push(downgrade_finding(version, upgrade, node));
         }
-        let brings_3_6 = upgrade.brings_etcd((3, 6));
+        let brings_3_6 = upgrade.installs_etcd((3, 6));
         if let (Some(listed), Some(stored)) = (&self.listed, &self.stored)
-            && brings_3_6 != Brings::No
+            && brings_3_6 != InstallsEtcd::No
             && !listed.is_empty()
         {
-            out.extend(removed(listed, stored, brings_3_6, upgrade));
-            out.extend(learners(listed, stored, brings_3_6, upgrade));
+            out.extend(removed_members_finding(listed, stored, brings_3_6, upgrade));
+            out.extend(learners_finding(listed, stored, brings_3_6, upgrade));
         }
-        if self.has_v2_data && brings_3_6 != Brings::No {
-            out.push(v2_data(brings_3_6, upgrade));
+        if self.has_v2_data && brings_3_6 != InstallsEtcd::No {
+            out.push(v2_data_finding(brings_3_6, upgrade));
         }
         let is_alone = self.listed.as_ref().is_none_or(|all| all.len() < 2);
         if let Some(version) = upgrade.etcd
             && version.minor() == (3, 6)
-            && version < FIRST_BEFORE_3_7
-            && upgrade.brings_etcd((3, 7)) == Brings::Yes
+            && version < MIN_VERSION_FOR_3_7
+            && upgrade.installs_etcd((3, 7)) == InstallsEtcd::Yes
             && !is_alone
         {
-            out.push(Finding {
+            out.push(UpgradeFinding {
                 check: ETCD_PATCH_RELEASE.into(),
                 subject: format!("etcd {version}"),
                 blocks: false,
-                breaks: Breaks::During,
+                breaks: FailurePhase::During,
                 certainty: Certainty::Possible,
                 problem: format!(
                     "Members are running etcd {version}. The etcd upgrade guide requires \
-                     {FIRST_BEFORE_3_7} or later on all members before any of them is \
+                     {MIN_VERSION_FOR_3_7} or later on all members before any of them is \
                      upgraded to 3.7."
                 ),
-                advice: update(upgrade, "3.6", &FIRST_BEFORE_3_7.to_string()),
-                commands: new_image(upgrade, "3[.]6", IMAGE_3_6),
+                advice: update_advice(upgrade, "3.6", &MIN_VERSION_FOR_3_7.to_string()),
+                commands: set_image_commands(upgrade, "3[.]6", IMAGE_3_6),
             });
         }
     }
 }
 
-fn downgrade(version: &str, upgrade: &Upgrade, node: &str) -> Finding {
-    Finding {
+fn downgrade_finding(version: &str, upgrade: &Upgrade, node: &str) -> UpgradeFinding {
+    UpgradeFinding {
         check: ETCD_DOWNGRADE.into(),
         subject: "etcd".into(),
         blocks: true,
-        breaks: Breaks::During,
+        breaks: FailurePhase::During,
         certainty: Certainty::Certain,
         problem: format!(
             "The cluster has a pending downgrade to etcd {version}. Newer etcd versions will not \
@@ -112,15 +112,15 @@ pub(crate) fn etcdctl(upgrade: &Upgrade, node: &str) -> ShellCommand {
 
 /// Reports v2 data. Deleted keys remain in the Raft snapshot until etcd writes the next one
 /// (etcd-io/etcd 3.5: `server/etcdserver/server.go`, `assertNoV2StoreContent`).
-fn v2_data(brings: Brings, upgrade: &Upgrade) -> Finding {
-    let (unknown, _, blocks) = when(brings);
-    Finding {
+fn v2_data_finding(brings: InstallsEtcd, upgrade: &Upgrade) -> UpgradeFinding {
+    let (unknown, _, blocks) = severity_for(brings);
+    UpgradeFinding {
         check: ETCD_V2_DATA.into(),
         subject: "etcd".into(),
         blocks,
-        breaks: Breaks::During,
+        breaks: FailurePhase::During,
         certainty: match brings {
-            Brings::Unknown => Certainty::Possible,
+            InstallsEtcd::Unknown => Certainty::Possible,
             _ => Certainty::Certain,
         },
         problem: format!(
@@ -143,9 +143,9 @@ fn v2_data(brings: Brings, upgrade: &Upgrade) -> Finding {
     }
 }
 
-fn when(brings: Brings) -> (&'static str, Certainty, bool) {
+fn severity_for(brings: InstallsEtcd) -> (&'static str, Certainty, bool) {
     match brings {
-        Brings::Unknown => (
+        InstallsEtcd::Unknown => (
             " The target etcd version could not be determined. This finding applies only if the \
              upgrade installs etcd 3.6.",
             Certainty::Possible,
@@ -155,72 +155,76 @@ fn when(brings: Brings) -> (&'static str, Certainty, bool) {
     }
 }
 
-fn removed(
-    listed: &[Member],
-    stored: &[Member],
-    brings: Brings,
+fn removed_members_finding(
+    listed: &[EtcdMemberSummary],
+    stored: &[EtcdMemberSummary],
+    brings: InstallsEtcd,
     upgrade: &Upgrade,
-) -> Option<Finding> {
-    let mut removed = Few::default();
+) -> Option<UpgradeFinding> {
+    let mut removed = NameSample::default();
     for member in stored {
         if !listed.iter().any(|known| known.id == member.id) {
-            removed.add(format_args!("{:x} ({})", member.id, named(&member.name)));
+            removed.add(format_args!(
+                "{:x} ({})",
+                member.id,
+                display_name(&member.name)
+            ));
         }
     }
-    let (unknown, certainty, blocks) = when(brings);
-    (removed.count > 0).then(|| Finding {
+    let (unknown, certainty, blocks) = severity_for(brings);
+    (removed.count > 0).then(|| UpgradeFinding {
         check: ETCD_REMOVED_MEMBERS.into(),
         subject: "etcd".into(),
         blocks,
-        breaks: Breaks::During,
+        breaks: FailurePhase::During,
         certainty,
         problem: format!(
             "The etcd database still lists {} that {} removed from the cluster: {removed}. etcd \
              3.6 will re-add removed members, which can cause quorum loss.{unknown}",
-            removed.of("a member", "members"),
-            removed.of("was", "were"),
+            removed.pluralize("a member", "members"),
+            removed.pluralize("was", "were"),
         ),
-        advice: update(upgrade, "3.5", CORRECTS),
-        commands: new_image(upgrade, "3[.]5", IMAGE_3_5),
+        advice: update_advice(upgrade, "3.5", FIRST_WITH_MEMBER_REPAIR),
+        commands: set_image_commands(upgrade, "3[.]5", IMAGE_3_5),
     })
 }
 
 /// Reports voters that are stored as learners. With only one, etcd 3.6 starts and promotes it.
-fn learners(
-    listed: &[Member],
-    stored: &[Member],
-    brings: Brings,
+fn learners_finding(
+    listed: &[EtcdMemberSummary],
+    stored: &[EtcdMemberSummary],
+    brings: InstallsEtcd,
     upgrade: &Upgrade,
-) -> Option<Finding> {
-    let mut wrong = Few::default();
+) -> Option<UpgradeFinding> {
+    let mut wrong = NameSample::default();
     for member in stored.iter().filter(|member| member.is_learner) {
         let known = listed.iter().find(|known| known.id == member.id);
         if known.is_some_and(|known| !known.is_learner) {
-            wrong.add(named(&member.name));
+            wrong.add(display_name(&member.name));
         }
     }
-    let (unknown, certainty, blocks) = when(brings);
-    (wrong.count > 1).then(|| Finding {
+    let (unknown, certainty, blocks) = severity_for(brings);
+    (wrong.count > 1).then(|| UpgradeFinding {
         check: ETCD_LEARNERS.into(),
         subject: "etcd".into(),
         blocks,
-        breaks: Breaks::During,
+        breaks: FailurePhase::During,
         certainty,
         problem: format!(
             "The etcd database lists {wrong} as learners, but they are actually voting members. \
              etcd 3.6 refuses to start with more than one learner (\"too many learner members \
              in cluster\").{unknown}"
         ),
-        advice: update(upgrade, "3.5", CORRECTS),
-        commands: new_image(upgrade, "3[.]5", IMAGE_3_5),
+        advice: update_advice(upgrade, "3.5", FIRST_WITH_MEMBER_REPAIR),
+        commands: set_image_commands(upgrade, "3[.]5", IMAGE_3_5),
     })
 }
 
-fn named(name: &str) -> &str {
+fn display_name(name: &str) -> &str {
     if name.is_empty() { "unnamed" } else { name }
 }
 
-fn update(upgrade: &Upgrade, minor: &str, version: &str) -> String {
+fn update_advice(upgrade: &Upgrade, minor: &str, version: &str) -> String {
     let first = match upgrade.distribution {
         Distribution::Kubeadm { has_etcd: true } => {
             "Run the following on one control-plane node at a time, and wait for etcd to \
@@ -242,7 +246,7 @@ fn update(upgrade: &Upgrade, minor: &str, version: &str) -> String {
     )
 }
 
-fn new_image(upgrade: &Upgrade, minor: &str, tag: &str) -> Vec<String> {
+fn set_image_commands(upgrade: &Upgrade, minor: &str, tag: &str) -> Vec<String> {
     match upgrade.distribution {
         Distribution::Kubeadm { has_etcd: true } => vec![
             ShellCommand::new("sudo sed -i")

@@ -1,6 +1,6 @@
 //! Defines findings and the names of the checks.
 
-use crate::seen::short;
+use crate::seen::truncate_name;
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::fmt::{Display, Formatter};
@@ -8,7 +8,7 @@ use std::fmt::{Display, Formatter};
 /// When a problem takes effect, relative to the upgrade.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Breaks {
+pub enum FailurePhase {
     /// Already broken, or about to break even without an upgrade.
     Before,
     During,
@@ -31,14 +31,14 @@ pub enum Certainty {
 
 /// A problem to fix before the upgrade.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Finding {
+pub struct UpgradeFinding {
     /// The name of the check. Scripts depend on it.
     pub check: String,
     /// The affected item, such as the name of a webhook.
     pub subject: String,
     /// Whether the upgrade would fail, or break something that works.
     pub blocks: bool,
-    pub breaks: Breaks,
+    pub breaks: FailurePhase,
     pub certainty: Certainty,
     /// What breaks, and why.
     pub problem: String,
@@ -105,8 +105,8 @@ pub(crate) const OLD_CUSTOM_VERSIONS: &str = "old-custom-versions";
 pub(crate) const OLD_CLIENTS: &str = "old-clients";
 
 /// Sorts blocking findings first, then by `ORDER`. Checks from a later version come last.
-pub(crate) fn sort(findings: &mut [Finding]) {
-    let place = |one: &Finding| ORDER.iter().position(|check| *check == one.check);
+pub(crate) fn sort_findings(findings: &mut [UpgradeFinding]) {
+    let place = |one: &UpgradeFinding| ORDER.iter().position(|check| *check == one.check);
     findings.sort_by_cached_key(|one| {
         let place = place(one).unwrap_or(ORDER.len());
         (!one.blocks, place, one.subject.clone())
@@ -115,28 +115,28 @@ pub(crate) fn sort(findings: &mut [Finding]) {
 
 /// A count of objects, with the names of the first few.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Few {
+pub(crate) struct NameSample {
     pub(crate) count: u64,
     names: Vec<String>,
 }
 
-impl Few {
-    const NAMED: usize = 3;
+impl NameSample {
+    const MAX_NAMES: usize = 3;
 
     pub(crate) fn add(&mut self, name: impl Display) {
         self.count += 1;
-        if self.names.len() < Self::NAMED {
-            self.names.push(short(&name.to_string()));
+        if self.names.len() < Self::MAX_NAMES {
+            self.names.push(truncate_name(&name.to_string()));
         }
     }
 
     /// Collects the entries that began at least `time` before `at`.
-    pub(crate) fn lasting(
+    pub(crate) fn older_than(
         all: &[(Timestamp, String)],
         at: Timestamp,
         time: SignedDuration,
     ) -> Self {
-        let mut few = Few::default();
+        let mut few = NameSample::default();
         for (since, name) in all {
             if at.duration_since(*since) >= time {
                 few.add(name);
@@ -150,12 +150,12 @@ impl Few {
     }
 
     /// Returns `noun` if the count is one, and `nouns` otherwise.
-    pub(crate) fn of<'n>(&self, noun: &'n str, nouns: &'n str) -> &'n str {
+    pub(crate) fn pluralize<'n>(&self, noun: &'n str, nouns: &'n str) -> &'n str {
         if self.count == 1 { noun } else { nouns }
     }
 }
 
-impl Display for Few {
+impl Display for NameSample {
     fn fmt(&self, f: &mut Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}", self.names.join(", "))?;
         match self.count.saturating_sub(self.names.len() as u64) {
@@ -170,12 +170,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_word_of_a_later_version_is_read() {
+    fn tolerates_unknown_enum_values() {
         let text = r#"{"check":"new","subject":"x","blocks":true,"breaks":"soon","certainty":"hardly","problem":"p","advice":"a"}"#;
-        let finding: Finding = serde_json::from_str(text).unwrap();
+        let finding: UpgradeFinding = serde_json::from_str(text).unwrap();
         assert_eq!(
             (finding.breaks, finding.certainty),
-            (Breaks::Unknown, Certainty::Unknown)
+            (FailurePhase::Unknown, Certainty::Unknown)
         );
     }
 }

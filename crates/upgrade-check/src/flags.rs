@@ -4,11 +4,11 @@
 //! Only settings that survive an upgrade count: kubeadm regenerates the manifests and the kubelet
 //! configuration from ConfigMaps, while k3s and RKE2 keep their own files.
 
-use crate::finding::{Breaks, Certainty, ETCD_FLAGS, FEATURE_GATES, FLAGS, Finding};
+use crate::finding::{Certainty, ETCD_FLAGS, FEATURE_GATES, FLAGS, FailurePhase, UpgradeFinding};
 use crate::releases::releases;
-use crate::seen::Seen;
-use crate::upgrade::{Brings, Distribution, Upgrade};
-use crate::version::{EtcdVersion, Version};
+use crate::seen::ObservedObject;
+use crate::upgrade::{Distribution, InstallsEtcd, Upgrade};
+use crate::version::{EtcdVersion, KubernetesVersion};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use text::shell::ShellCommand;
@@ -22,7 +22,7 @@ const KUBELET: &str = "kubelet";
 
 /// Where a flag is set, and the command to edit it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Place {
+struct SettingLocation {
     /// Such as `apiServer.extraArgs in the kubeadm-config ConfigMap`.
     name: String,
     command: String,
@@ -30,7 +30,7 @@ struct Place {
     is_file: bool,
 }
 
-impl Place {
+impl SettingLocation {
     fn advice(&self) -> String {
         let then = match self.is_file {
             true => {
@@ -45,9 +45,9 @@ impl Place {
 
 /// The flags and feature gates of one component.
 #[derive(Debug, Clone)]
-struct Given {
+struct ComponentArgs {
     component: String,
-    place: Place,
+    place: SettingLocation,
     flags: Vec<(String, String)>,
     /// Gates from a configuration file, in addition to those in `--feature-gates`.
     gates: BTreeMap<String, bool>,
@@ -63,7 +63,7 @@ pub(crate) struct Flags {
 }
 
 impl Flags {
-    pub(crate) fn see(&mut self, seen: &Seen<'_>) {
+    pub(crate) fn observe(&mut self, seen: &ObservedObject<'_>) {
         let read = |field: &str| serde_saphyr::from_str::<Value>(seen.text(field)?).ok();
         match seen.name {
             "kubeadm-config" => {
@@ -84,13 +84,13 @@ impl Flags {
 
     /// Returns the etcd version that the user has pinned, which kubeadm keeps across upgrades
     /// (kubernetes/kubernetes: `cmd/kubeadm/app/images/images.go`).
-    pub(crate) fn chosen_etcd(&self) -> Option<EtcdVersion> {
+    pub(crate) fn pinned_etcd(&self) -> Option<EtcdVersion> {
         let tag = self.kubeadm.as_ref()?.pointer("/etcd/local/imageTag")?;
         EtcdVersion::parse(tag.as_str()?)
     }
 
     /// Returns the version that kubeadm last installed.
-    pub(crate) fn version(&self) -> Option<Version> {
+    pub(crate) fn version(&self) -> Option<KubernetesVersion> {
         let version = self.kubeadm.as_ref()?.get("kubernetesVersion")?;
         version.as_str()?.parse().ok()
     }
@@ -104,7 +104,7 @@ impl Flags {
         let is_flag =
             |(name, value): &(String, String)| name == "fail-cgroupv1" && value == "false";
         allowed == Some(&Value::Bool(false))
-            || of_files(files, node)
+            || parse_files(files, node)
                 .iter()
                 .any(|given| given.component == KUBELET && given.flags.iter().any(is_flag))
     }
@@ -115,13 +115,13 @@ impl Flags {
         upgrade: &Upgrade,
         files: &BTreeMap<String, String>,
         node: &str,
-        out: &mut Vec<Finding>,
+        out: &mut Vec<UpgradeFinding>,
     ) {
         if self.is_damaged {
-            out.push(damaged_configuration());
+            out.push(invalid_kubeadm_config_finding());
         }
-        let mut all = self.of_kubeadm();
-        all.extend(of_files(files, node));
+        let mut all = self.kubeadm_args();
+        all.extend(parse_files(files, node));
         for given in &all {
             out.extend(given.flags_finding(upgrade));
             out.extend(given.versions_finding(upgrade));
@@ -131,14 +131,14 @@ impl Flags {
         }
     }
 
-    fn of_kubeadm(&self) -> Vec<Given> {
+    fn kubeadm_args(&self) -> Vec<ComponentArgs> {
         const COMPONENTS: [(&str, &str); 4] = [
             ("apiServer", "kube-apiserver"),
             ("controllerManager", "kube-controller-manager"),
             ("scheduler", "kube-scheduler"),
             ("etcd/local", ETCD),
         ];
-        let in_config_map = |name: String, map: &str| Place {
+        let in_config_map = |name: String, map: &str| SettingLocation {
             name: format!("{name} in the {map} ConfigMap"),
             command: ShellCommand::new("kubectl -n kube-system edit configmap")
                 .arg(map)
@@ -150,7 +150,7 @@ impl Flags {
             let arguments = self.kubeadm.as_ref();
             let arguments = arguments.and_then(|all| all.pointer(&format!("/{field}/extraArgs")));
             let name = format!("{}.extraArgs", field.replace('/', "."));
-            all.push(Given {
+            all.push(ComponentArgs {
                 component: component.into(),
                 place: in_config_map(name, "kubeadm-config"),
                 flags: arguments.map(extra_arguments).unwrap_or_default(),
@@ -166,7 +166,7 @@ impl Flags {
                 .as_ref()
                 .and_then(|one| one.get("featureGates"));
             let gates = gates.and_then(Value::as_object).into_iter().flatten();
-            all.push(Given {
+            all.push(ComponentArgs {
                 component: component.into(),
                 place: in_config_map("featureGates".into(), map),
                 flags: Vec::new(),
@@ -179,12 +179,12 @@ impl Flags {
     }
 }
 
-fn damaged_configuration() -> Finding {
-    Finding {
+fn invalid_kubeadm_config_finding() -> UpgradeFinding {
+    UpgradeFinding {
         check: FLAGS.into(),
         subject: "kubeadm-config".into(),
         blocks: true,
-        breaks: Breaks::During,
+        breaks: FailurePhase::During,
         certainty: Certainty::Certain,
         problem: "The configuration in the kubeadm-config ConfigMap is missing or is not valid \
              YAML. kubeadm cannot upgrade the cluster without it. The control-plane flags \
@@ -200,13 +200,13 @@ fn damaged_configuration() -> Finding {
     }
 }
 
-fn of_files(files: &BTreeMap<String, String>, node: &str) -> Vec<Given> {
+fn parse_files(files: &BTreeMap<String, String>, node: &str) -> Vec<ComponentArgs> {
     let mut all = Vec::new();
     for (path, text) in files {
         if path == KUBELET_FLAGS {
-            all.extend(of_kubelet_file(path, text, node));
-        } else if is_of_rancher(path) {
-            all.extend(of_rancher(path, text, node));
+            all.extend(parse_kubelet_flags(path, text, node));
+        } else if is_rancher_config(path) {
+            all.extend(parse_rancher_config(path, text, node));
         }
     }
     all
@@ -231,8 +231,8 @@ fn extra_arguments(arguments: &Value) -> Vec<(String, String)> {
     }
 }
 
-fn on_node(path: &str, node: &str) -> Place {
-    Place {
+fn file_location(path: &str, node: &str) -> SettingLocation {
+    SettingLocation {
         name: format!("/{path} on {node}"),
         command: ShellCommand::new("sudo vi").arg(format!("/{path}")).into(),
         is_file: true,
@@ -240,7 +240,7 @@ fn on_node(path: &str, node: &str) -> Place {
 }
 
 /// Parses a line such as `KUBELET_KUBEADM_ARGS="--node-ip=10.0.0.1 --feature-gates=A=true"`.
-fn of_kubelet_file(path: &str, text: &str, node: &str) -> Option<Given> {
+fn parse_kubelet_flags(path: &str, text: &str, node: &str) -> Option<ComponentArgs> {
     let (_, arguments) = text.split_once("KUBELET_KUBEADM_ARGS=")?;
     let arguments = arguments
         .lines()
@@ -253,9 +253,9 @@ fn of_kubelet_file(path: &str, text: &str, node: &str) -> Option<Given> {
         Some((name.to_string(), value.to_string()))
     };
     let flags = arguments.filter_map(flag);
-    Some(Given {
+    Some(ComponentArgs {
         component: KUBELET.into(),
-        place: on_node(path, node),
+        place: file_location(path, node),
         flags: flags
             .filter(|(name, _)| name != REMOVED_BY_KUBEADM)
             .collect(),
@@ -264,7 +264,7 @@ fn of_kubelet_file(path: &str, text: &str, node: &str) -> Option<Given> {
 }
 
 /// Matches `etc/rancher/*/config.yaml` and the files in `config.yaml.d`.
-pub(crate) fn is_of_rancher(path: &str) -> bool {
+pub(crate) fn is_rancher_config(path: &str) -> bool {
     let rest = path.strip_prefix("etc/rancher/");
     let rest = rest
         .and_then(|rest| rest.split_once('/'))
@@ -273,7 +273,7 @@ pub(crate) fn is_of_rancher(path: &str) -> bool {
 }
 
 /// Parses entries such as `kube-apiserver-arg: [feature-gates=A=true]`.
-fn of_rancher(path: &str, text: &str, node: &str) -> Vec<Given> {
+fn parse_rancher_config(path: &str, text: &str, node: &str) -> Vec<ComponentArgs> {
     const COMPONENTS: [(&str, &str); 5] = [
         ("kube-apiserver-arg", "kube-apiserver"),
         ("kube-controller-manager-arg", "kube-controller-manager"),
@@ -293,9 +293,9 @@ fn of_rancher(path: &str, text: &str, node: &str) -> Vec<Given> {
             Value::Array(all) => all.as_slice(),
             one => std::slice::from_ref(one),
         });
-        Given {
+        ComponentArgs {
             component: component.into(),
-            place: on_node(path, node),
+            place: file_location(path, node),
             flags: words.filter_map(flag).collect(),
             gates: BTreeMap::new(),
         }
@@ -303,19 +303,19 @@ fn of_rancher(path: &str, text: &str, node: &str) -> Vec<Given> {
     COMPONENTS.into_iter().map(given).collect()
 }
 
-impl Given {
-    fn flags_finding(&self, upgrade: &Upgrade) -> Option<Finding> {
+impl ComponentArgs {
+    fn flags_finding(&self, upgrade: &Upgrade) -> Option<UpgradeFinding> {
         let is_etcd = self.component == ETCD;
         let ends = |name: &str| match is_etcd {
             true => {
                 let since = releases().etcd_flags.get(name)?;
-                let comes = upgrade.brings_etcd(*since) == Brings::Yes;
+                let comes = upgrade.installs_etcd(*since) == InstallsEtcd::Yes;
                 comes.then(|| format!("{}.{}", since.0, since.1))
             }
             false => {
                 let flag = format!("{name} {}", self.component);
                 let since = releases().flags.get(flag.as_str())?;
-                upgrade.passes(*since).then(|| format!("1.{since}"))
+                upgrade.crosses(*since).then(|| format!("1.{since}"))
             }
         };
         let mut gone = BTreeSet::new();
@@ -338,14 +338,14 @@ impl Given {
             is_etcd && matches!(upgrade.distribution, Distribution::K3s | Distribution::Rke2);
         let component = &self.component;
         let names = Vec::from_iter(gone).join(", ");
-        (!names.is_empty()).then(|| Finding {
+        (!names.is_empty()).then(|| UpgradeFinding {
             check: if is_etcd { ETCD_FLAGS } else { FLAGS }.into(),
             subject: format!("{component}: {}", self.place.name),
             blocks: !is_in_file,
             breaks: if is_in_file {
-                Breaks::After
+                FailurePhase::After
             } else {
-                Breaks::During
+                FailurePhase::During
             },
             certainty: Certainty::Certain,
             problem: match is_in_file {
@@ -365,7 +365,7 @@ impl Given {
 
     /// Reports removed API versions in `--runtime-config`, which keep the API server from starting
     /// (kubernetes/apiserver: `pkg/server/resourceconfig/helpers.go`).
-    fn versions_finding(&self, upgrade: &Upgrade) -> Option<Finding> {
+    fn versions_finding(&self, upgrade: &Upgrade) -> Option<UpgradeFinding> {
         let mut flags = self.flags.iter();
         let (_, value) = flags.rfind(|(name, _)| name == "runtime-config")?;
         let mut gone = BTreeSet::new();
@@ -375,16 +375,16 @@ impl Given {
             let version = parts.next().zip(parts.next());
             let version = version.map(|(group, version)| format!("{group}/{version}"));
             let since = version.and_then(|version| releases().versions.get(version.as_str()));
-            if let Some(since) = since.filter(|since| upgrade.passes(**since)) {
+            if let Some(since) = since.filter(|since| upgrade.crosses(**since)) {
                 gone.insert(format!("{key} (removed in 1.{since})"));
             }
         }
         let names = Vec::from_iter(gone).join(", ");
-        (!names.is_empty()).then(|| Finding {
+        (!names.is_empty()).then(|| UpgradeFinding {
             check: FLAGS.into(),
             subject: format!("{} --runtime-config: {}", self.component, self.place.name),
             blocks: true,
-            breaks: Breaks::During,
+            breaks: FailurePhase::During,
             certainty: Certainty::Certain,
             problem: format!(
                 "The target version of {} will fail to start because it no longer supports \
@@ -396,7 +396,7 @@ impl Given {
         })
     }
 
-    fn gates_finding(&self, upgrade: &Upgrade) -> Option<Finding> {
+    fn gates_finding(&self, upgrade: &Upgrade) -> Option<UpgradeFinding> {
         let mut gates = self.gates.clone();
         for (_, value) in self
             .flags
@@ -413,11 +413,11 @@ impl Given {
         for (name, value) in &gates {
             let gone = releases().gates.get(name.as_str());
             let locked = releases().locked.get(name.as_str());
-            if let Some(since) = gone.filter(|since| upgrade.passes(**since)) {
+            if let Some(since) = gone.filter(|since| upgrade.crosses(**since)) {
                 wrong.push(format!("{name} (removed in 1.{since})"));
             } else if let Some(locked) = locked
                 && locked.value != *value
-                && upgrade.passes(locked.since)
+                && upgrade.crosses(locked.since)
             {
                 wrong.push(format!(
                     "{name}={value} (locked to {} as of 1.{})",
@@ -425,11 +425,11 @@ impl Given {
                 ));
             }
         }
-        (!wrong.is_empty()).then(|| Finding {
+        (!wrong.is_empty()).then(|| UpgradeFinding {
             check: FEATURE_GATES.into(),
             subject: format!("{}: {}", self.component, self.place.name),
             blocks: true,
-            breaks: Breaks::During,
+            breaks: FailurePhase::During,
             certainty: Certainty::Certain,
             problem: format!(
                 "The target version of {} will fail to start because it no longer accepts these \

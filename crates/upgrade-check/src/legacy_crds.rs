@@ -4,8 +4,8 @@
 //! (openshift/cluster-version-operator: `lib/resourcemerge/apiext.go`), and the API server rejects
 //! a spec that lacks a stored version, so a release that ships only `v1` cannot be applied.
 
-use crate::finding::{Breaks, Certainty, Finding, LEGACY_CRDS};
-use crate::seen::Seen;
+use crate::finding::{Certainty, FailurePhase, LEGACY_CRDS, UpgradeFinding};
+use crate::seen::ObservedObject;
 
 /// etcd-lifeboat also creates these on clusters that are not OpenShift.
 pub(crate) const NAMES: [&str; 2] = [
@@ -14,7 +14,7 @@ pub(crate) const NAMES: [&str; 2] = [
 ];
 
 /// Reports a CRD that we created and OpenShift has not adopted.
-pub(crate) fn finding(crd: &Seen<'_>) -> Option<Finding> {
+pub(crate) fn finding(crd: &ObservedObject<'_>) -> Option<UpgradeFinding> {
     let name = NAMES.iter().find(|name| **name == crd.name)?;
     let label = crd.text("/metadata/labels/app.kubernetes.io~1managed-by")?;
     let is_ours = ["etcd-lifeboat", "etcd-lifeboat-move-resources"].contains(&label);
@@ -22,11 +22,11 @@ pub(crate) fn finding(crd: &Seen<'_>) -> Option<Finding> {
         entry["manager"] == "cluster-version-operator"
             && entry.pointer("/fieldsV1/f:spec").is_some()
     });
-    (is_ours && !is_adopted).then(|| Finding {
+    (is_ours && !is_adopted).then(|| UpgradeFinding {
         check: LEGACY_CRDS.into(),
         subject: (*name).into(),
         blocks: false,
-        breaks: Breaks::During,
+        breaks: FailurePhase::During,
         certainty: Certainty::Possible,
         problem: format!(
             "etcd-lifeboat created the CRD {name} with version v1alpha1. If the new \

@@ -34,9 +34,9 @@ mod writers;
 #[cfg(test)]
 mod tests;
 
-pub use answer::{Answer, merged};
-pub use check::{Check, Facts, Survey};
-pub use etcd::{Etcd, Member};
-pub use finding::{BOOTSTRAP_TOKEN, Breaks, Certainty, DISRUPTION_BUDGETS, Finding};
-pub use seen::Seen;
-pub use version::{Version, VersionError};
+pub use answer::{UpgradeReport, merge_reports};
+pub use check::{UpgradeCheckInput, UpgradeChecker, UpgradeSurvey};
+pub use etcd::{EtcdMemberSummary, EtcdUpgradeState};
+pub use finding::{BOOTSTRAP_TOKEN, Certainty, DISRUPTION_BUDGETS, FailurePhase, UpgradeFinding};
+pub use seen::ObservedObject;
+pub use version::{KubernetesVersion, VersionError};

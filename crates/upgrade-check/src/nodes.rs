@@ -1,11 +1,12 @@
 //! Finds nodes that block an upgrade: not ready, or with an old kubelet, runtime or cgroup v1.
 
 use crate::finding::{
-    Breaks, CGROUP_V1, Certainty, Few, Finding, NOT_READY, OLD_KUBELETS, OLD_RUNTIMES,
+    CGROUP_V1, Certainty, FailurePhase, NOT_READY, NameSample, OLD_KUBELETS, OLD_RUNTIMES,
+    UpgradeFinding,
 };
-use crate::seen::{Seen, short};
+use crate::seen::{ObservedObject, truncate_name};
 use crate::upgrade::{Distribution, Upgrade};
-use crate::version::Version;
+use crate::version::KubernetesVersion;
 use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeMap;
 
@@ -13,23 +14,23 @@ use std::collections::BTreeMap;
 const MAX_SKEW: u32 = 3;
 /// The first release whose kubelet rejects cgroup v1 by default (kubernetes/kubernetes:
 /// `pkg/kubelet/apis/config/v1beta1/defaults.go`).
-const REFUSES_CGROUP_V1: u32 = 35;
+const CGROUP_V1_REJECTED_SINCE: u32 = 35;
 /// The announced end of support for runtimes that cannot report their cgroup driver. This release
 /// still supports them, but may be the last (kubernetes/kubernetes: `cmd/kubelet/app/server.go`,
 /// `getCgroupDriverFromCRI`; kubernetes/enhancements: KEP 4033).
-const ENDS_OLD_RUNTIMES: u32 = 38;
+const OLD_RUNTIMES_LAST_RELEASE: u32 = 38;
 /// The first runtime versions that report their cgroup driver.
-const RUNTIMES: [(&str, (u32, u32)); 2] = [("containerd", (2, 0)), ("cri-o", (1, 28))];
+const MIN_RUNTIME_VERSIONS: [(&str, (u32, u32)); 2] = [("containerd", (2, 0)), ("cri-o", (1, 28))];
 const MAX_NAMES: usize = 10_000;
 /// A rebooting node is ready again within this time.
-const RESTARTS_WITHIN: SignedDuration = SignedDuration::from_mins(5);
+const REBOOT_GRACE_PERIOD: SignedDuration = SignedDuration::from_mins(5);
 
 #[derive(Debug, Default)]
 pub(crate) struct Nodes {
     /// Nodes by kubelet minor release.
-    kubelets: BTreeMap<u32, Few>,
-    newest: Option<Version>,
-    newest_control_plane: Option<Version>,
+    kubelets: BTreeMap<u32, NameSample>,
+    newest: Option<KubernetesVersion>,
+    newest_control_plane: Option<KubernetesVersion>,
     distribution: Option<Distribution>,
     /// Kubelet minor releases by node name.
     by_name: BTreeMap<String, u32>,
@@ -38,13 +39,13 @@ pub(crate) struct Nodes {
     /// Control-plane nodes that are not ready, and since when.
     not_ready: Vec<(Timestamp, String)>,
     /// Nodes with an outdated container runtime, by runtime.
-    old_runtimes: BTreeMap<&'static str, Few>,
+    old_runtimes: BTreeMap<&'static str, NameSample>,
 }
 
 impl Nodes {
-    pub(crate) fn see(&mut self, seen: &Seen<'_>) {
+    pub(crate) fn observe(&mut self, seen: &ObservedObject<'_>) {
         match seen.resource {
-            "minions" => self.see_node(seen),
+            "minions" => self.observe_node(seen),
             // A kubelet emits this event at startup, and events expire after an hour.
             "events" if seen.text("/reason") == Some("CgroupV1") => {
                 let node = seen.text("/involvedObject/name");
@@ -55,18 +56,22 @@ impl Nodes {
         }
     }
 
-    fn see_node(&mut self, seen: &Seen<'_>) {
+    fn observe_node(&mut self, seen: &ObservedObject<'_>) {
         let text = seen.text("/status/nodeInfo/kubeletVersion");
         let text = text.unwrap_or_default();
         // Virtual nodes have no kubelet to upgrade, and may report a version that is years old
         // (virtual-kubelet/virtual-kubelet: `NodeFromProvider`).
         let is_virtual =
             text.contains("-vk-") || seen.text("/metadata/labels/type") == Some("virtual-kubelet");
-        let Some(version) = text.parse::<Version>().ok().filter(|_| !is_virtual) else {
+        let Some(version) = text
+            .parse::<KubernetesVersion>()
+            .ok()
+            .filter(|_| !is_virtual)
+        else {
             return;
         };
         if self.by_name.len() < MAX_NAMES {
-            self.by_name.insert(short(seen.name), version.minor);
+            self.by_name.insert(truncate_name(seen.name), version.minor);
         }
         self.kubelets
             .entry(version.minor)
@@ -90,7 +95,7 @@ impl Nodes {
             let since = condition["lastTransitionTime"].as_str();
             let since = since.and_then(|since| since.parse().ok());
             self.not_ready
-                .extend(since.map(|since| (since, short(seen.name))));
+                .extend(since.map(|since| (since, truncate_name(seen.name))));
         }
         if is_control_plane {
             self.newest_control_plane = self.newest_control_plane.max(Some(version));
@@ -103,7 +108,7 @@ impl Nodes {
     }
 
     /// Returns the control plane's version, as reported by its kubelets.
-    pub(crate) fn version(&self) -> Option<Version> {
+    pub(crate) fn version(&self) -> Option<KubernetesVersion> {
         self.newest_control_plane.or(self.newest)
     }
 
@@ -123,10 +128,12 @@ impl Nodes {
     /// Splits the cgroup v1 nodes into those that only kubeadm rejects, and those whose next
     /// kubelet will not start. A running 1.35+ kubelet must already be configured to allow cgroup
     /// v1.
-    fn cgroup_v1_nodes(&self, is_allowed: bool) -> (Few, Few) {
-        let (mut allowed, mut others) = (Few::default(), Few::default());
+    fn cgroup_v1_nodes(&self, is_allowed: bool) -> (NameSample, NameSample) {
+        let (mut allowed, mut others) = (NameSample::default(), NameSample::default());
         for (node, minor) in &self.with_cgroup_v1 {
-            if *minor >= REFUSES_CGROUP_V1 || (is_allowed && minor + 1 == REFUSES_CGROUP_V1) {
+            if *minor >= CGROUP_V1_REJECTED_SINCE
+                || (is_allowed && minor + 1 == CGROUP_V1_REJECTED_SINCE)
+            {
                 allowed.add(node);
             } else if !is_allowed {
                 others.add(node);
@@ -140,26 +147,26 @@ impl Nodes {
         upgrade: &Upgrade,
         may_use_cgroup_v1: bool,
         at: Timestamp,
-        out: &mut Vec<Finding>,
+        out: &mut Vec<UpgradeFinding>,
     ) {
-        let not_ready = Few::lasting(&self.not_ready, at, RESTARTS_WITHIN);
+        let not_ready = NameSample::older_than(&self.not_ready, at, REBOOT_GRACE_PERIOD);
         if not_ready.count > 0 && matches!(upgrade.distribution, Distribution::Kubeadm { .. }) {
             out.push(not_ready_finding(&not_ready));
         }
         let to = upgrade.to.minor;
         let oldest = to.saturating_sub(MAX_SKEW);
         for (minor, nodes) in self.kubelets.range(..oldest) {
-            out.push(Finding {
+            out.push(UpgradeFinding {
                 check: OLD_KUBELETS.into(),
                 subject: format!("1.{minor}"),
                 blocks: true,
-                breaks: Breaks::During,
+                breaks: FailurePhase::During,
                 certainty: Certainty::Certain,
                 problem: format!(
                     "{} {nodes} {} kubelet 1.{minor}. A 1.{to} API server requires kubelet \
                      1.{oldest} or later.",
-                    nodes.of("Node", "Nodes"),
-                    nodes.of("runs", "run"),
+                    nodes.pluralize("Node", "Nodes"),
+                    nodes.pluralize("runs", "run"),
                 ),
                 advice: format!(
                     "Upgrade the kubelets to 1.{oldest} or later first. To list each node's \
@@ -168,33 +175,33 @@ impl Nodes {
                 commands: vec!["kubectl get nodes".into()],
             });
         }
-        if to >= ENDS_OLD_RUNTIMES {
+        if to >= OLD_RUNTIMES_LAST_RELEASE {
             out.extend(self.old_runtimes.iter().map(old_runtimes_finding));
         }
-        if to < REFUSES_CGROUP_V1 {
+        if to < CGROUP_V1_REJECTED_SINCE {
             return;
         }
         let (allowed, nodes) = self.cgroup_v1_nodes(may_use_cgroup_v1);
         if allowed.count > 0 && matches!(upgrade.distribution, Distribution::Kubeadm { .. }) {
-            out.push(refused_by_kubeadm(&allowed));
+            out.push(kubeadm_preflight_finding(&allowed));
             if !may_use_cgroup_v1 {
-                out.push(forgotten_by_kubeadm(&allowed));
+                out.push(overwritten_config_finding(&allowed));
             }
         }
         if nodes.count == 0 {
             return;
         }
-        out.push(Finding {
+        out.push(UpgradeFinding {
             check: CGROUP_V1.into(),
             subject: "nodes".into(),
             blocks: true,
-            breaks: Breaks::During,
+            breaks: FailurePhase::During,
             certainty: Certainty::Likely,
             problem: format!(
-                "{} {nodes} {} cgroup v1. Kubelet 1.{REFUSES_CGROUP_V1} and later will not \
+                "{} {nodes} {} cgroup v1. Kubelet 1.{CGROUP_V1_REJECTED_SINCE} and later will not \
                  start on cgroup v1 nodes.",
-                nodes.of("Node", "Nodes"),
-                nodes.of("uses", "use"),
+                nodes.pluralize("Node", "Nodes"),
+                nodes.pluralize("uses", "use"),
             ),
             advice: "Reboot the affected nodes with cgroup v2 enabled (kernel parameter \
              systemd.unified_cgroup_hierarchy=1). To verify, check that this command prints \
@@ -206,17 +213,17 @@ impl Nodes {
 }
 
 /// kubernetes/kubernetes: `cmd/kubeadm/app/phases/upgrade/health.go`, `controlPlaneNodesReady`.
-fn not_ready_finding(nodes: &Few) -> Finding {
-    Finding {
+fn not_ready_finding(nodes: &NameSample) -> UpgradeFinding {
+    UpgradeFinding {
         check: NOT_READY.into(),
         subject: "control plane".into(),
         blocks: true,
-        breaks: Breaks::During,
+        breaks: FailurePhase::During,
         certainty: Certainty::Certain,
         problem: format!(
             "{} {nodes} {} not ready, so kubeadm will refuse to start the upgrade.",
-            nodes.of("Control-plane node", "Control-plane nodes"),
-            nodes.of("is", "are"),
+            nodes.pluralize("Control-plane node", "Control-plane nodes"),
+            nodes.pluralize("is", "are"),
         ),
         advice:
             "Fix the affected nodes, or remove them from the cluster. To see why a node is not \
@@ -229,18 +236,18 @@ fn not_ready_finding(nodes: &Few) -> Finding {
 /// kubeadm checks the release after the installed kubelet's, and ignores its configuration
 /// (kubernetes/kubernetes: `cmd/kubeadm/app/preflight/checks.go`; kubernetes/system-validators:
 /// `validators/cgroup_validator_linux.go`).
-fn refused_by_kubeadm(nodes: &Few) -> Finding {
-    Finding {
+fn kubeadm_preflight_finding(nodes: &NameSample) -> UpgradeFinding {
+    UpgradeFinding {
         check: CGROUP_V1.into(),
         subject: "kubeadm".into(),
         blocks: true,
-        breaks: Breaks::During,
+        breaks: FailurePhase::During,
         certainty: Certainty::Certain,
         problem: format!(
             "{} {nodes} {} cgroup v1, so the kubeadm preflight checks will fail and the upgrade \
              will not start.",
-            nodes.of("Node", "Nodes"),
-            nodes.of("uses", "use"),
+            nodes.pluralize("Node", "Nodes"),
+            nodes.pluralize("uses", "use"),
         ),
         advice: "Reboot the affected nodes with cgroup v2 enabled. Alternatively, to stay on \
              cgroup v1 for this upgrade, skip the SystemVerification check in every `kubeadm \
@@ -254,20 +261,20 @@ fn refused_by_kubeadm(nodes: &Few) -> Finding {
 
 /// kubeadm regenerates the kubelet configuration from the ConfigMap (kubernetes/kubernetes:
 /// `cmd/kubeadm/app/phases/upgrade/postupgrade.go`).
-fn forgotten_by_kubeadm(nodes: &Few) -> Finding {
-    Finding {
+fn overwritten_config_finding(nodes: &NameSample) -> UpgradeFinding {
+    UpgradeFinding {
         check: CGROUP_V1.into(),
         subject: "kubelet-config".into(),
         blocks: true,
-        breaks: Breaks::During,
+        breaks: FailurePhase::During,
         certainty: Certainty::Likely,
         problem: format!(
             "{} {nodes} {} cgroup v1, which requires the kubelet setting `failCgroupV1: false`. \
              This setting appears to exist only in /var/lib/kubelet/config.yaml. The upgrade \
              overwrites that file, so the kubelet will fail to start unless the setting is \
              also applied through KUBELET_EXTRA_ARGS or a kubeadm patch.",
-            nodes.of("Node", "Nodes"),
-            nodes.of("uses", "use"),
+            nodes.pluralize("Node", "Nodes"),
+            nodes.pluralize("uses", "use"),
         ),
         advice: "Reboot the affected nodes with cgroup v2 enabled. Alternatively, as a \
              temporary workaround, add `failCgroupV1: false` to the kubelet-config ConfigMap:"
@@ -276,29 +283,31 @@ fn forgotten_by_kubeadm(nodes: &Few) -> Finding {
     }
 }
 
-/// Returns the runtime's name if a version such as `containerd://1.7.27` predates `RUNTIMES`.
+/// Returns the runtime's name if a version such as `containerd://1.7.27` predates `MIN_RUNTIME_VERSIONS`.
 fn old_runtime(text: &str) -> Option<&'static str> {
     let (name, version) = text.split_once("://")?;
-    let (name, first) = RUNTIMES.into_iter().find(|(known, _)| *known == name)?;
+    let (name, first) = MIN_RUNTIME_VERSIONS
+        .into_iter()
+        .find(|(known, _)| *known == name)?;
     let mut numbers = version.trim_start_matches('v').split('.');
     let mut number = || numbers.next()?.parse().ok();
     ((number()?, number()?) < first).then_some(name)
 }
 
-fn old_runtimes_finding((name, nodes): (&&'static str, &Few)) -> Finding {
-    let first = RUNTIMES.iter().find(|(known, _)| known == name);
+fn old_runtimes_finding((name, nodes): (&&'static str, &NameSample)) -> UpgradeFinding {
+    let first = MIN_RUNTIME_VERSIONS.iter().find(|(known, _)| known == name);
     let (major, minor) = first.map(|(_, first)| *first).unwrap_or_default();
-    Finding {
+    UpgradeFinding {
         check: OLD_RUNTIMES.into(),
         subject: (*name).into(),
         blocks: false,
-        breaks: Breaks::After,
+        breaks: FailurePhase::After,
         certainty: Certainty::Possible,
         problem: format!(
             "{} {nodes} {} a version of {name} older than {major}.{minor}. Support for \
-             these versions may be removed after Kubernetes 1.{ENDS_OLD_RUNTIMES}.",
-            nodes.of("Node", "Nodes"),
-            nodes.of("runs", "run"),
+             these versions may be removed after Kubernetes 1.{OLD_RUNTIMES_LAST_RELEASE}.",
+            nodes.pluralize("Node", "Nodes"),
+            nodes.pluralize("runs", "run"),
         ),
         advice: format!(
             "Upgrade {name} to {major}.{minor} or later. To list each node's runtime version:"

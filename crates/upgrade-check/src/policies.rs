@@ -1,9 +1,9 @@
 //! Finds admission policies that may reject the RBAC roles that an upgraded API server writes.
 //! Their expressions are not evaluated.
 
-use crate::finding::{ADMISSION_POLICIES, Breaks, Certainty, Finding};
-use crate::seen::{Seen, short};
-use crate::webhooks::is_about_roles;
+use crate::finding::{ADMISSION_POLICIES, Certainty, FailurePhase, UpgradeFinding};
+use crate::seen::{ObservedObject, truncate_name};
+use crate::webhooks::matches_roles;
 use std::collections::BTreeSet;
 
 const MAX_POLICIES: usize = 1000;
@@ -17,7 +17,7 @@ pub(crate) struct Policies {
 }
 
 impl Policies {
-    pub(crate) fn wants(seen: &Seen<'_>) -> bool {
+    pub(crate) fn wants(seen: &ObservedObject<'_>) -> bool {
         [
             "validatingadmissionpolicies",
             "validatingadmissionpolicybindings",
@@ -25,12 +25,12 @@ impl Policies {
         .contains(&seen.resource)
     }
 
-    pub(crate) fn see(&mut self, seen: &Seen<'_>) {
+    pub(crate) fn observe(&mut self, seen: &ObservedObject<'_>) {
         let (names, name) = match seen.resource {
             "validatingadmissionpolicies" => {
                 let rules = seen.list("/spec/matchConstraints/resourceRules");
                 let is_strict = seen.text("/spec/failurePolicy") != Some("Ignore");
-                let counts = is_strict && rules.iter().any(is_about_roles);
+                let counts = is_strict && rules.iter().any(matches_roles);
                 (&mut self.about_roles, Some(seen.name).filter(|_| counts))
             }
             "validatingadmissionpolicybindings" => {
@@ -44,17 +44,17 @@ impl Policies {
             _ => return,
         };
         if names.len() < MAX_POLICIES {
-            names.extend(name.map(short));
+            names.extend(name.map(truncate_name));
         }
     }
 
-    pub(crate) fn findings(&self, out: &mut Vec<Finding>) {
+    pub(crate) fn findings(&self, out: &mut Vec<UpgradeFinding>) {
         let policies = self.about_roles.intersection(&self.that_deny);
-        out.extend(policies.map(|name| Finding {
+        out.extend(policies.map(|name| UpgradeFinding {
             check: ADMISSION_POLICIES.into(),
             subject: format!("validatingadmissionpolicy/{name}"),
             blocks: false,
-            breaks: Breaks::During,
+            breaks: FailurePhase::During,
             certainty: Certainty::Possible,
             problem: format!(
                 "ValidatingAdmissionPolicy {name} may reject changes to ClusterRoles or \

@@ -9,7 +9,7 @@ const TABLE: &str = include_str!("releases.txt");
 
 /// A version of a kind that newer API servers cannot decode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Unreadable {
+pub(crate) struct UndecodableVersion {
     /// The first minor release that cannot decode it.
     pub(crate) since: u32,
     /// Whether no API server can migrate it to a version that the next one decodes.
@@ -18,44 +18,44 @@ pub(crate) struct Unreadable {
 
 /// A feature gate that is locked to one value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Locked {
+pub(crate) struct LockedGate {
     pub(crate) since: u32,
     pub(crate) value: bool,
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Releases {
+pub(crate) struct ReleaseTable {
     /// The latest minor release in the table.
     pub(crate) newest: u32,
     /// kubeadm's etcd version, by minor release.
     pub(crate) etcd: HashMap<u32, EtcdVersion>,
     /// By version and kind: `scheduling.k8s.io/v1alpha1 PriorityClass`.
-    pub(crate) unreadable: HashMap<&'static str, Unreadable>,
+    pub(crate) unreadable: HashMap<&'static str, UndecodableVersion>,
     pub(crate) unserved: HashMap<&'static str, u32>,
     /// API versions that were removed entirely, such as `scheduling.k8s.io/v1alpha1`.
     pub(crate) versions: HashMap<&'static str, u32>,
     /// The minor release that removed each feature gate.
     pub(crate) gates: HashMap<&'static str, u32>,
-    pub(crate) locked: HashMap<&'static str, Locked>,
+    pub(crate) locked: HashMap<&'static str, LockedGate>,
     /// By name and component: `cloud-config kubelet`.
     pub(crate) flags: HashMap<&'static str, u32>,
     pub(crate) etcd_flags: HashMap<&'static str, (u32, u32)>,
 }
 
-pub(crate) fn releases() -> &'static Releases {
-    static ALL: LazyLock<Releases> = LazyLock::new(|| {
-        let mut all = Releases::default();
+pub(crate) fn releases() -> &'static ReleaseTable {
+    static ALL: LazyLock<ReleaseTable> = LazyLock::new(|| {
+        let mut all = ReleaseTable::default();
         for line in TABLE.lines() {
             // The test below checks that every line parses.
-            let _ = all.take(line);
+            let _ = all.parse_line(line);
         }
         all
     });
     &ALL
 }
 
-impl Releases {
-    fn take(&mut self, line: &'static str) -> Option<()> {
+impl ReleaseTable {
+    fn parse_line(&mut self, line: &'static str) -> Option<()> {
         if line.starts_with('#') {
             return Some(());
         }
@@ -68,7 +68,7 @@ impl Releases {
             "etcd" => drop(self.etcd.insert(minor, EtcdVersion::parse(rest)?)),
             "unreadable" => {
                 let lost = rest.strip_suffix(" delete");
-                let unreadable = Unreadable {
+                let unreadable = UndecodableVersion {
                     since: minor,
                     is_lost: lost.is_some(),
                 };
@@ -82,7 +82,7 @@ impl Releases {
                 let value = value.parse().ok()?;
                 self.locked.insert(
                     gate,
-                    Locked {
+                    LockedGate {
                         since: minor,
                         value,
                     },
@@ -104,10 +104,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_line_of_the_table_is_read_and_it_knows_what_people_have_met() {
-        let mut all = Releases::default();
+    fn table_parses_and_has_known_removals() {
+        let mut all = ReleaseTable::default();
         for line in TABLE.lines() {
-            assert!(all.take(line).is_some(), "{line}");
+            assert!(all.parse_line(line).is_some(), "{line}");
         }
         assert!(all.newest >= 37 && all.etcd.contains_key(&all.newest));
         // kubernetes/kubernetes#142395, and `CHANGELOG/CHANGELOG-1.37.md`.

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 #[derive(Debug, Clone, Copy)]
-pub struct Seen<'s> {
+pub struct ObservedObject<'s> {
     /// The name in etcd keys, such as `minions` or `example.com/widgets`.
     pub resource: &'s str,
     pub namespace: Option<&'s str>,
@@ -15,7 +15,7 @@ pub struct Seen<'s> {
     pub object: Option<&'s Value>,
 }
 
-impl Seen<'_> {
+impl ObservedObject<'_> {
     /// Returns `namespace/name`, or only the name if the object is cluster-scoped.
     pub(crate) fn full_name(&self) -> String {
         match self.namespace {
@@ -34,18 +34,18 @@ impl Seen<'_> {
     }
 
     pub(crate) fn list(&self, path: &str) -> &[Value] {
-        list(self.object, path)
+        array_at(self.object, path)
     }
 }
 
 /// Returns the array at a JSON pointer, or an empty slice.
-pub(crate) fn list<'v>(value: Option<&'v Value>, path: &str) -> &'v [Value] {
+pub(crate) fn array_at<'v>(value: Option<&'v Value>, path: &str) -> &'v [Value] {
     let found = value.and_then(|value| value.pointer(path));
     found.and_then(Value::as_array).map_or(&[], Vec::as_slice)
 }
 
 /// Truncates a name, so that malformed objects cannot exhaust memory.
-pub(crate) fn short(text: &str) -> String {
+pub(crate) fn truncate_name(text: &str) -> String {
     const MAX_CHARS: usize = 512;
     text.chars().take(MAX_CHARS).collect()
 }

@@ -1,6 +1,6 @@
 //! Evaluates label selectors in their JSON form.
 
-use crate::seen::list;
+use crate::seen::array_at;
 use serde_json::Value;
 
 /// Returns whether a selector matches these labels (kubernetes/apimachinery:
@@ -10,7 +10,7 @@ pub(crate) fn selects(selector: &Value, labels: Option<&Value>) -> bool {
     let mut wanted = selector["matchLabels"].as_object().into_iter().flatten();
     let is_met = |requirement: &Value| {
         let label = label(requirement["key"].as_str().unwrap_or_default());
-        let mut values = list(Some(requirement), "/values").iter();
+        let mut values = array_at(Some(requirement), "/values").iter();
         match requirement["operator"].as_str() {
             Some("In") => values.any(|value| label.is_some() && value.as_str() == label),
             Some("NotIn") => !values.any(|value| label.is_some() && value.as_str() == label),
@@ -20,5 +20,7 @@ pub(crate) fn selects(selector: &Value, labels: Option<&Value>) -> bool {
         }
     };
     wanted.all(|(name, value)| label(name) == value.as_str() && value.is_string())
-        && list(Some(selector), "/matchExpressions").iter().all(is_met)
+        && array_at(Some(selector), "/matchExpressions")
+            .iter()
+            .all(is_met)
 }

@@ -4,16 +4,16 @@
 //! custom resource whose version is missing from its CRD (kubernetes/apiextensions-apiserver:
 //! `pkg/apiserver/conversion/converter.go`).
 
-use crate::backends::{Backends, Service, problem};
+use crate::backends::{Backends, ServiceRef, describe_problem};
 use crate::etcd::etcdctl;
 use crate::finding::{
-    Breaks, CONVERSION_WEBHOOKS, Certainty, Few, Finding, OLD_CUSTOM_VERSIONS,
-    UNREADABLE_CUSTOM_RESOURCES, UNREADABLE_OBJECTS,
+    CONVERSION_WEBHOOKS, Certainty, FailurePhase, NameSample, OLD_CUSTOM_VERSIONS,
+    UNREADABLE_CUSTOM_RESOURCES, UNREADABLE_OBJECTS, UpgradeFinding,
 };
-use crate::releases::{Unreadable, releases};
-use crate::seen::{Seen, short};
+use crate::releases::{UndecodableVersion, releases};
+use crate::seen::{ObservedObject, truncate_name};
 use crate::upgrade::{Distribution, Upgrade};
-use kubernetes_objects::built_in;
+use kubernetes_objects::built_in_resources;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use text::shell::ShellCommand;
@@ -33,24 +33,24 @@ struct Crd {
     recorded: Vec<String>,
     /// Whether a webhook converts objects. Otherwise the API server only changes `apiVersion`.
     has_converter: bool,
-    converter: Option<Service>,
+    converter: Option<ServiceRef>,
     /// The objects in etcd, by version.
-    stored: BTreeMap<String, Few>,
+    stored: BTreeMap<String, NameSample>,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct StoredVersions {
     /// By version and kind, as in the release table.
-    built_in: BTreeMap<&'static str, Few>,
+    built_in: BTreeMap<&'static str, NameSample>,
     /// By storage name.
     custom: BTreeMap<String, Crd>,
 }
 
 impl StoredVersions {
-    pub(crate) fn see_crd(&mut self, seen: &Seen<'_>, backends: &mut Backends) {
+    pub(crate) fn observe_crd(&mut self, seen: &ObservedObject<'_>, backends: &mut Backends) {
         let texts = |path: &str| {
             let all = seen.list(path).iter().filter_map(Value::as_str);
-            all.take(MAX_VERSIONS).map(short).collect()
+            all.take(MAX_VERSIONS).map(truncate_name).collect()
         };
         let (Some(group), Some(plural)) =
             (seen.text("/spec/group"), seen.text("/spec/names/plural"))
@@ -58,32 +58,34 @@ impl StoredVersions {
             return;
         };
         let mut crd = Crd {
-            name: short(seen.name),
+            name: truncate_name(seen.name),
             is_namespaced: seen.text("/spec/scope") != Some("Cluster"),
             recorded: texts("/status/storedVersions"),
             has_converter: seen.text("/spec/conversion/strategy") == Some("Webhook"),
-            converter: Service::of(seen.at("/spec/conversion/webhook/clientConfig/service")),
+            converter: ServiceRef::from_json(
+                seen.at("/spec/conversion/webhook/clientConfig/service"),
+            ),
             ..Crd::default()
         };
         for version in seen.list("/spec/versions").iter().take(MAX_VERSIONS) {
-            let name = short(version["name"].as_str().unwrap_or_default());
+            let name = truncate_name(version["name"].as_str().unwrap_or_default());
             if version["storage"] == true {
                 crd.storage.clone_from(&name);
             }
             crd.versions.push((name, version["served"] == true));
         }
         if let Some(service) = &crd.converter {
-            backends.want(service);
+            backends.track(service);
         }
         if self.custom.len() < MAX_CRDS {
             self.custom.insert(format!("{group}/{plural}"), crd);
         }
     }
 
-    pub(crate) fn see(&mut self, seen: &Seen<'_>) {
+    pub(crate) fn observe(&mut self, seen: &ObservedObject<'_>) {
         if let Some(crd) = self.custom.get_mut(seen.resource) {
             let (_, version) = seen.api_version.rsplit_once('/').unwrap_or_default();
-            let version = short(version);
+            let version = truncate_name(version);
             if crd.stored.len() < MAX_VERSIONS || crd.stored.contains_key(&version) {
                 let few = crd.stored.entry(version).or_default();
                 few.add(seen.full_name());
@@ -101,12 +103,12 @@ impl StoredVersions {
         upgrade: &Upgrade,
         backends: &Backends,
         node: &str,
-        out: &mut Vec<Finding>,
+        out: &mut Vec<UpgradeFinding>,
     ) {
         for (name, objects) in &self.built_in {
             if let Some(unreadable) = releases().unreadable.get(name)
                 && unreadable.since <= upgrade.to.minor
-                && !is_forgotten(name, upgrade)
+                && !is_ignored_by_api_server(name, upgrade)
             {
                 out.extend(built_in_finding(name, *unreadable, objects, upgrade, node));
             }
@@ -119,12 +121,17 @@ impl StoredVersions {
 
 /// Returns whether the API server ignores objects of this kind (kubernetes/kubernetes:
 /// `pkg/registry/resource/rest` of 1.32).
-fn is_forgotten(name: &str, upgrade: &Upgrade) -> bool {
+fn is_ignored_by_api_server(name: &str, upgrade: &Upgrade) -> bool {
     name.ends_with(" PodSchedulingContext") && upgrade.from.minor >= 32
 }
 
 /// Returns etcdctl commands that delete objects which the API server cannot.
-fn deletions(resource: &str, objects: &Few, upgrade: &Upgrade, node: &str) -> Vec<String> {
+fn etcdctl_delete_commands(
+    resource: &str,
+    objects: &NameSample,
+    upgrade: &Upgrade,
+    node: &str,
+) -> Vec<String> {
     // Other distributions use different key prefixes or etcd certificates.
     if upgrade.distribution != (Distribution::Kubeadm { has_etcd: true }) {
         return Vec::new();
@@ -140,22 +147,22 @@ fn deletions(resource: &str, objects: &Few, upgrade: &Upgrade, node: &str) -> Ve
 
 fn built_in_finding(
     name: &str,
-    unreadable: Unreadable,
-    objects: &Few,
+    unreadable: UndecodableVersion,
+    objects: &NameSample,
     upgrade: &Upgrade,
     node: &str,
-) -> Option<Finding> {
+) -> Option<UpgradeFinding> {
     let (api_version, kind) = name.split_once(' ')?;
     let (group, _) = api_version.split_once('/').unwrap_or_default();
-    let resource = built_in().find(|one| one.kind == kind && one.group == group);
-    let Unreadable { since, is_lost } = unreadable;
+    let resource = built_in_resources().find(|one| one.kind == kind && one.group == group);
+    let UndecodableVersion { since, is_lost } = unreadable;
     let is_now = since <= upgrade.from.minor;
     let (resource, is_namespaced) = match &resource {
         Some(one) => (format!("{}.{group}", one.plural), one.is_namespaced),
         None => (format!("{}s.{group}", kind.to_lowercase()), true),
     };
-    let save = |get| save(get, &resource, is_namespaced);
-    let delete = for_all("kubectl delete", &resource, is_namespaced).flag("--all");
+    let save = |get| export_command(get, &resource, is_namespaced);
+    let delete = in_all_namespaces("kubectl delete", &resource, is_namespaced).flag("--all");
     let (advice, commands) = match is_lost {
         _ if is_now => (
             "The API server can neither read nor delete these objects. Export them with \
@@ -165,7 +172,7 @@ fn built_in_finding(
                 .into(),
             [
                 vec![save("kubectl lifeboat get").into()],
-                deletions(&resource, objects, upgrade, node),
+                etcdctl_delete_commands(&resource, objects, upgrade, node),
             ]
             .concat(),
         ),
@@ -182,17 +189,17 @@ fn built_in_finding(
             "Write these objects back unchanged so that the API server stores them in a supported \
              API version."
                 .into(),
-            vec![rewrite(&resource, is_namespaced).into()],
+            vec![rewrite_command(&resource, is_namespaced).into()],
         ),
     };
-    Some(Finding {
+    Some(UpgradeFinding {
         check: UNREADABLE_OBJECTS.into(),
         subject: name.into(),
         blocks: true,
         breaks: if is_now {
-            Breaks::Before
+            FailurePhase::Before
         } else {
-            Breaks::During
+            FailurePhase::During
         },
         certainty: Certainty::Certain,
         problem: format!(
@@ -200,9 +207,9 @@ fn built_in_finding(
              1.{since}, the API server cannot decode {}, which causes list requests for \
              {kind} objects to fail.",
             objects.count,
-            objects.of("object", "objects"),
-            objects.of("is", "are"),
-            objects.of("it", "them"),
+            objects.pluralize("object", "objects"),
+            objects.pluralize("is", "are"),
+            objects.pluralize("it", "them"),
         ),
         advice,
         commands,
@@ -210,57 +217,60 @@ fn built_in_finding(
 }
 
 /// Builds a command for a resource in all namespaces.
-fn for_all(program: &'static str, resource: &str, is_namespaced: bool) -> ShellCommand {
+fn in_all_namespaces(program: &'static str, resource: &str, is_namespaced: bool) -> ShellCommand {
     ShellCommand::new(program)
         .arg(resource)
         .flag_if(is_namespaced, "-A")
 }
 
-fn save(get: &'static str, resource: &str, is_namespaced: bool) -> ShellCommand {
-    for_all(get, resource, is_namespaced)
+fn export_command(get: &'static str, resource: &str, is_namespaced: bool) -> ShellCommand {
+    in_all_namespaces(get, resource, is_namespaced)
         .flag("-o yaml")
         .redirect(format!("{resource}.yaml"))
 }
 
 /// Rewrites all objects unchanged, which stores them in the current storage version.
-fn rewrite(resource: &str, is_namespaced: bool) -> ShellCommand {
-    for_all("kubectl get", resource, is_namespaced)
+fn rewrite_command(resource: &str, is_namespaced: bool) -> ShellCommand {
+    in_all_namespaces("kubectl get", resource, is_namespaced)
         .flag("-o json")
         .pipe(ShellCommand::new("kubectl replace -f -"))
 }
 
 impl Crd {
-    fn findings(&self, backends: &Backends, out: &mut Vec<Finding>) {
+    fn findings(&self, backends: &Backends, out: &mut Vec<UpgradeFinding>) {
         let mut lost = Vec::new();
         for version in self.stored.keys() {
             match self.versions.iter().find(|(known, _)| known == version) {
                 None => lost.push(version.as_str()),
-                Some((_, is_served)) => out.extend(self.old_finding(version, *is_served)),
+                Some((_, is_served)) => out.extend(self.old_version_finding(version, *is_served)),
             }
         }
         if !lost.is_empty() {
-            out.push(self.lost_finding(&lost));
+            out.push(self.missing_versions_finding(&lost));
         }
         self.converter_finding(backends, out);
     }
 
-    fn numbers(&self, version: &str) -> String {
+    fn describe_counts(&self, version: &str) -> String {
         let all: u64 = self.stored.values().map(|few| few.count).sum();
         let objects = self.stored.get(version).cloned().unwrap_or_default();
         format!(
             "{} {} {} stored as {version} (out of {all} in total): {objects}",
             objects.count,
             self.name,
-            objects.of("object is", "objects are"),
+            objects.pluralize("object is", "objects are"),
         )
     }
 
     /// Reports objects in versions that are missing from the CRD.
-    fn lost_finding(&self, versions: &[&str]) -> Finding {
+    fn missing_versions_finding(&self, versions: &[&str]) -> UpgradeFinding {
         let name = &self.name;
 
-        let numbers: Vec<_> = versions.iter().map(|one| self.numbers(one)).collect();
-        let save = save("kubectl lifeboat get", name, self.is_namespaced);
+        let numbers: Vec<_> = versions
+            .iter()
+            .map(|one| self.describe_counts(one))
+            .collect();
+        let save = export_command("kubectl lifeboat get", name, self.is_namespaced);
         let added = versions.iter().map(|version| {
             let schema = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
             json!({"op": "add", "path": "/spec/versions/-", "value": {
@@ -279,7 +289,7 @@ impl Crd {
         let mend = patch(added.collect())
             // Give the API servers time to pick up the changed CRD.
             .and(ShellCommand::new("sleep 10"))
-            .and(rewrite(name, self.is_namespaced))
+            .and(rewrite_command(name, self.is_namespaced))
             .and(patch(vec![removed; versions.len()]));
         let (advice, commands) = match self.has_converter {
             true => (
@@ -297,11 +307,11 @@ impl Crd {
                 vec![save.into(), mend.into()],
             ),
         };
-        Finding {
+        UpgradeFinding {
             check: UNREADABLE_CUSTOM_RESOURCES.into(),
             subject: format!("{name} {}", versions.join(", ")),
             blocks: true,
-            breaks: Breaks::Before,
+            breaks: FailurePhase::Before,
             certainty: Certainty::Certain,
             problem: format!(
                 "{}. The CRD no longer defines {}, so the API server cannot list any {name}.",
@@ -318,24 +328,24 @@ impl Crd {
     }
 
     /// Reports objects in a version that a CRD update may remove.
-    fn old_finding(&self, version: &str, is_served: bool) -> Option<Finding> {
+    fn old_version_finding(&self, version: &str, is_served: bool) -> Option<UpgradeFinding> {
         let (name, storage) = (&self.name, &self.storage);
         let is_recorded = self.recorded.iter().any(|one| one == version);
         if version == storage || (is_recorded && is_served) {
             return None;
         }
-        let numbers = self.numbers(version);
-        let save = save("kubectl get", name, self.is_namespaced);
-        let command = rewrite(name, self.is_namespaced)
+        let numbers = self.describe_counts(version);
+        let save = export_command("kubectl get", name, self.is_namespaced);
+        let command = rewrite_command(name, self.is_namespaced)
             .and(ShellCommand::new("kubectl patch crd"))
             .arg(name)
             .flag("--subresource=status --type=merge")
             .option("-p", json!({"status": {"storedVersions": [storage]}}));
-        Some(Finding {
+        Some(UpgradeFinding {
             check: OLD_CUSTOM_VERSIONS.into(),
             subject: format!("{name} {version}"),
             blocks: false,
-            breaks: Breaks::After,
+            breaks: FailurePhase::After,
             certainty: Certainty::Possible,
             problem: match is_recorded {
                 false => format!(
@@ -360,20 +370,20 @@ impl Crd {
     /// Reports an unavailable conversion webhook. It is called only for objects that are not in the
     /// requested version (kubernetes/apiextensions-apiserver:
     /// `pkg/apiserver/conversion/webhook_converter.go`).
-    fn converter_finding(&self, backends: &Backends, out: &mut Vec<Finding>) {
+    fn converter_finding(&self, backends: &Backends, out: &mut Vec<UpgradeFinding>) {
         let others = self.stored.keys().any(|version| *version != self.storage);
         let Some(service) = self.converter.as_ref().filter(|_| others) else {
             return;
         };
-        let Some(problem) = problem(backends.state(service)) else {
+        let Some(problem) = describe_problem(backends.state(service)) else {
             return;
         };
         let name = &self.name;
-        out.push(Finding {
+        out.push(UpgradeFinding {
             check: CONVERSION_WEBHOOKS.into(),
             subject: name.clone(),
             blocks: false,
-            breaks: Breaks::Before,
+            breaks: FailurePhase::Before,
             certainty: Certainty::Certain,
             problem: format!(
                 "The API server cannot list {name}: some objects require conversion from an \

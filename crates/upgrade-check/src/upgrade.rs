@@ -1,7 +1,7 @@
 //! Describes an upgrade: its current and target versions of Kubernetes and etcd.
 
 use crate::releases::releases;
-use crate::version::{EtcdVersion, Version};
+use crate::version::{EtcdVersion, KubernetesVersion};
 
 /// The Kubernetes distribution, as detected from the cluster's data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -18,7 +18,7 @@ pub(crate) enum Distribution {
 
 /// Whether an upgrade installs a given etcd minor release.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Brings {
+pub(crate) enum InstallsEtcd {
     Yes,
     No,
     /// The target's etcd version is unknown.
@@ -28,8 +28,8 @@ pub(crate) enum Brings {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Upgrade {
     pub(crate) distribution: Distribution,
-    pub(crate) from: Version,
-    pub(crate) to: Version,
+    pub(crate) from: KubernetesVersion,
+    pub(crate) to: KubernetesVersion,
     /// The minor release of the oldest kubelet, which often lags the control plane.
     pub(crate) oldest_kubelet: u32,
     pub(crate) etcd: Option<EtcdVersion>,
@@ -39,28 +39,31 @@ pub(crate) struct Upgrade {
 
 impl Upgrade {
     /// Returns whether the upgrade installs a minor release, as its target or an intermediate step.
-    pub(crate) fn passes(&self, minor: u32) -> bool {
+    pub(crate) fn crosses(&self, minor: u32) -> bool {
         self.from.minor < minor && minor <= self.to.minor
     }
 
     /// Like `passes`, but starting from the oldest kubelet.
-    pub(crate) fn passes_kubelet(&self, minor: u32) -> bool {
+    pub(crate) fn kubelet_crosses(&self, minor: u32) -> bool {
         self.oldest_kubelet < minor && minor <= self.to.minor
     }
 
-    pub(crate) fn brings_etcd(&self, minor: (u32, u32)) -> Brings {
+    pub(crate) fn installs_etcd(&self, minor: (u32, u32)) -> InstallsEtcd {
         match (self.etcd.map(EtcdVersion::minor), self.next_etcd) {
-            (Some(now), _) if now >= minor => Brings::No,
-            (None, _) => Brings::No,
-            (Some(_), Some(next)) if next >= minor => Brings::Yes,
-            (Some(_), Some(_)) => Brings::No,
-            (Some(_), None) => Brings::Unknown,
+            (Some(now), _) if now >= minor => InstallsEtcd::No,
+            (None, _) => InstallsEtcd::No,
+            (Some(_), Some(next)) if next >= minor => InstallsEtcd::Yes,
+            (Some(_), Some(_)) => InstallsEtcd::No,
+            (Some(_), None) => InstallsEtcd::Unknown,
         }
     }
 }
 
 /// Returns the etcd minor release that ships with a Kubernetes version, if known.
-pub(crate) fn etcd_of(distribution: Distribution, version: Version) -> Option<(u32, u32)> {
+pub(crate) fn bundled_etcd(
+    distribution: Distribution,
+    version: KubernetesVersion,
+) -> Option<(u32, u32)> {
     match distribution {
         Distribution::Kubeadm { has_etcd: true } => {
             let etcd = releases().etcd.get(&version.minor)?;
@@ -92,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_etcd_that_comes_depends_on_the_distribution_and_its_patch_release() {
+    fn bundled_etcd_depends_on_distribution_and_patch() {
         let kubeadm = |has_etcd| Distribution::Kubeadm { has_etcd };
         for (distribution, version, etcd) in [
             (kubeadm(true), "1.33", Some((3, 5))),
@@ -108,7 +111,7 @@ mod tests {
             (Distribution::OpenShift, "4.21", Some((3, 6))),
             (Distribution::Other, "1.37", None),
         ] {
-            let found = etcd_of(distribution, version.parse().unwrap());
+            let found = bundled_etcd(distribution, version.parse().unwrap());
             assert_eq!(found, etcd, "{distribution:?} {version}");
         }
     }

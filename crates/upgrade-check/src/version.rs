@@ -4,23 +4,23 @@ use std::fmt::{Display, Formatter};
 use std::str::FromStr;
 
 /// OpenShift 4.N ships Kubernetes 1.(N+13) (docs.redhat.com: release notes of each version).
-const OPENSHIFT_IS_BEHIND: u32 = 13;
+const OPENSHIFT_MINOR_OFFSET: u32 = 13;
 
 /// A Kubernetes 1.x version. A missing patch number means the latest patch release.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Version {
+pub struct KubernetesVersion {
     pub minor: u32,
     pub patch: Option<u32>,
 }
 
-impl Version {
+impl KubernetesVersion {
     #[must_use]
-    pub fn of_minor(minor: u32) -> Self {
-        Version { minor, patch: None }
+    pub fn from_minor(minor: u32) -> Self {
+        KubernetesVersion { minor, patch: None }
     }
 }
 
-impl Display for Version {
+impl Display for KubernetesVersion {
     fn fmt(&self, f: &mut Formatter<'_>) -> std::fmt::Result {
         write!(f, "1.{}", self.minor)?;
         match self.patch {
@@ -41,24 +41,27 @@ pub enum VersionError {
     #[error("cannot determine the current Kubernetes version: no Node objects found in the backup")]
     Unknown,
     #[error("the cluster is already running {from}, which is newer than {to}")]
-    Downgrade { from: Version, to: Version },
+    Downgrade {
+        from: KubernetesVersion,
+        to: KubernetesVersion,
+    },
 }
 
-impl FromStr for Version {
+impl FromStr for KubernetesVersion {
     type Err = VersionError;
 
     /// Parses `1.38`, `v1.33.11+rke2r1`, or an OpenShift version such as `4.21`.
     fn from_str(text: &str) -> Result<Self, VersionError> {
         let wrong = || VersionError::Invalid(text.chars().take(64).collect());
         match numbers(text).as_slice() {
-            [1, minor] => Ok(Version::of_minor(*minor)),
-            [1, minor, patch] => Ok(Version {
+            [1, minor] => Ok(KubernetesVersion::from_minor(*minor)),
+            [1, minor, patch] => Ok(KubernetesVersion {
                 minor: *minor,
                 patch: Some(*patch),
             }),
             [4, minor] | [4, minor, _] => {
-                let minor = minor.checked_add(OPENSHIFT_IS_BEHIND);
-                minor.map(Version::of_minor).ok_or_else(wrong)
+                let minor = minor.checked_add(OPENSHIFT_MINOR_OFFSET);
+                minor.map(KubernetesVersion::from_minor).ok_or_else(wrong)
             }
             _ => Err(wrong()),
         }
@@ -101,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_version_is_written_as_its_distribution_names_it() {
+    fn parses_distribution_versions() {
         for (text, version) in [
             ("1.38", "1.38"),
             ("v1.33.11+rke2r1", "1.33.11"),
@@ -110,7 +113,10 @@ mod tests {
             ("4.21", "1.34"),
             ("4.21.3", "1.34"),
         ] {
-            assert_eq!(text.parse::<Version>().unwrap().to_string(), version);
+            assert_eq!(
+                text.parse::<KubernetesVersion>().unwrap().to_string(),
+                version
+            );
         }
         for text in [
             "",
@@ -123,7 +129,7 @@ mod tests {
             "4.4294967295",
             "1.-2",
         ] {
-            let problem = text.parse::<Version>().unwrap_err().to_string();
+            let problem = text.parse::<KubernetesVersion>().unwrap_err().to_string();
             assert!(
                 problem.contains("expected a version such as 1.38"),
                 "{text}: {problem}"

@@ -1,7 +1,7 @@
 //! Finds pods that use removed volume plugins, and terminating claims that a drain would delete.
 
-use crate::finding::{Breaks, Certainty, Few, Finding, VOLUMES};
-use crate::seen::{Seen, list};
+use crate::finding::{Certainty, FailurePhase, NameSample, UpgradeFinding, VOLUMES};
+use crate::seen::{ObservedObject, array_at};
 use crate::upgrade::Upgrade;
 use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeMap;
@@ -26,25 +26,25 @@ const REMOVED: [(&str, &[(u32, &str)]); 3] = [
 
 const CLAIMS: &str = "persistentvolumeclaims";
 /// The finalizer that retains a claim while a pod uses it.
-const PROTECTION: &str = "kubernetes.io/pvc-protection";
+const PVC_PROTECTION_FINALIZER: &str = "kubernetes.io/pvc-protection";
 const MAX_DELETED: usize = 1000;
 /// An unused claim is deleted within this time.
-const DELETED_WITHIN: SignedDuration = SignedDuration::from_mins(5);
+const DELETION_GRACE_PERIOD: SignedDuration = SignedDuration::from_mins(5);
 
 /// kubernetes/kubernetes: `pkg/controller/volume/pvcprotection`.
-fn deleted_claims(claims: &Few) -> Finding {
-    Finding {
+fn terminating_claims_finding(claims: &NameSample) -> UpgradeFinding {
+    UpgradeFinding {
         check: VOLUMES.into(),
         subject: "deleted claims".into(),
         blocks: true,
-        breaks: Breaks::During,
+        breaks: FailurePhase::During,
         certainty: Certainty::Certain,
         problem: format!(
             "{} {claims} {} marked for deletion but still in use by pods. When those pods are \
              evicted during the upgrade, the deletion will complete, which usually destroys \
              the stored data.",
-            claims.of("PersistentVolumeClaim", "PersistentVolumeClaims"),
-            claims.of("is", "are"),
+            claims.pluralize("PersistentVolumeClaim", "PersistentVolumeClaims"),
+            claims.pluralize("is", "are"),
         ),
         advice: "If you need the data, copy it to another volume before upgrading. To find the \
              affected claims, look for the status Terminating:"
@@ -56,24 +56,26 @@ fn deleted_claims(claims: &Few) -> Finding {
 #[derive(Debug, Default)]
 pub(crate) struct Volumes {
     /// By index into `REMOVED`.
-    pods: BTreeMap<usize, Few>,
+    pods: BTreeMap<usize, NameSample>,
     /// Terminating claims that only their pods retain, with their deletion times.
     deleted: Vec<(Timestamp, String)>,
 }
 
 impl Volumes {
-    pub(crate) fn wants(seen: &Seen<'_>, upgrade: &Upgrade) -> bool {
+    pub(crate) fn wants(seen: &ObservedObject<'_>, upgrade: &Upgrade) -> bool {
         let mut ends = REMOVED.iter().flat_map(|(_, ends)| *ends);
-        let has_old = ends.any(|(minor, _)| upgrade.passes_kubelet(*minor));
+        let has_old = ends.any(|(minor, _)| upgrade.kubelet_crosses(*minor));
         seen.resource == CLAIMS || (seen.resource == "pods" && has_old)
     }
 
-    pub(crate) fn see(&mut self, seen: &Seen<'_>) {
+    pub(crate) fn observe(&mut self, seen: &ObservedObject<'_>) {
         if seen.resource == CLAIMS && self.deleted.len() < MAX_DELETED {
             // Other finalizers retain a claim for unrelated reasons.
             let holders = seen.list("/metadata/finalizers");
-            let is_in_use =
-                !holders.is_empty() && holders.iter().all(|holder| holder == PROTECTION);
+            let is_in_use = !holders.is_empty()
+                && holders
+                    .iter()
+                    .all(|holder| holder == PVC_PROTECTION_FINALIZER);
             let deleted = seen
                 .text("/metadata/deletionTimestamp")
                 .filter(|_| is_in_use);
@@ -87,7 +89,7 @@ impl Volumes {
         if [Some("Succeeded"), Some("Failed")].contains(&seen.text("/status/phase")) {
             return;
         }
-        let volumes = list(seen.object, "/spec/volumes");
+        let volumes = array_at(seen.object, "/spec/volumes");
         for (index, (volume, _)) in REMOVED.iter().enumerate() {
             if volumes.iter().any(|one| one.get(volume).is_some()) {
                 self.pods.entry(index).or_default().add(seen.full_name());
@@ -95,33 +97,33 @@ impl Volumes {
         }
     }
 
-    pub(crate) fn findings(&self, upgrade: &Upgrade, at: Timestamp, out: &mut Vec<Finding>) {
-        let deleted = Few::lasting(&self.deleted, at, DELETED_WITHIN);
+    pub(crate) fn findings(&self, upgrade: &Upgrade, at: Timestamp, out: &mut Vec<UpgradeFinding>) {
+        let deleted = NameSample::older_than(&self.deleted, at, DELETION_GRACE_PERIOD);
         if deleted.count > 0 {
-            out.push(deleted_claims(&deleted));
+            out.push(terminating_claims_finding(&deleted));
         }
         for (index, pods) in &self.pods {
             let Some((volume, ends)) = REMOVED.get(*index) else {
                 continue;
             };
             let mut ends = ends.iter();
-            let Some((minor, without)) = ends.find(|(minor, _)| upgrade.passes_kubelet(*minor))
+            let Some((minor, without)) = ends.find(|(minor, _)| upgrade.kubelet_crosses(*minor))
             else {
                 continue;
             };
-            out.push(Finding {
+            out.push(UpgradeFinding {
                 check: VOLUMES.into(),
                 subject: (*volume).into(),
                 blocks: true,
-                breaks: Breaks::After,
+                breaks: FailurePhase::After,
                 certainty: Certainty::Certain,
                 problem: format!(
                     "{} {pods} {} the {volume} volume type. Kubelet 1.{minor} and later \
                      cannot mount such volumes{without}, so {} will not start on upgraded \
                      nodes.",
-                    pods.of("Pod", "Pods"),
-                    pods.of("uses", "use"),
-                    pods.of("the pod", "these pods"),
+                    pods.pluralize("Pod", "Pods"),
+                    pods.pluralize("uses", "use"),
+                    pods.pluralize("the pod", "these pods"),
                 ),
                 advice: "Move the data to a CSI volume. For a gitRepo volume, clone the \
                     repository in an init container instead. To list the affected pods:".into(),

@@ -5,9 +5,9 @@
 //! its Node even if it exists (`pkg/kubelet/kubelet_node_status.go`). kubeadm waits for the
 //! control-plane pods.
 
-use crate::backends::{Backends, Service, State, problem};
-use crate::finding::{API_SERVICES, Breaks, Certainty, Finding, WEBHOOKS};
-use crate::seen::{Seen, list, short};
+use crate::backends::{BackendState, Backends, ServiceRef, describe_problem};
+use crate::finding::{API_SERVICES, Certainty, FailurePhase, UpgradeFinding, WEBHOOKS};
+use crate::seen::{ObservedObject, array_at, truncate_name};
 use crate::selector::selects;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
@@ -15,15 +15,15 @@ use std::collections::BTreeMap;
 use text::shell::ShellCommand;
 
 /// More than an API server could handle.
-const MAX_KEPT: usize = 10_000;
+const MAX_TRACKED: usize = 10_000;
 const MAX_SELECTOR_BYTES: usize = 10_000;
 /// A restarting backend is ready again within this time.
-pub(crate) const RESTARTS_WITHIN: SignedDuration = SignedDuration::from_hours(1);
+pub(crate) const RESTART_GRACE_PERIOD: SignedDuration = SignedDuration::from_hours(1);
 /// A component being installed has its Service within this time.
-const INSTALLS_WITHIN: SignedDuration = SignedDuration::from_mins(5);
+const INSTALL_GRACE_PERIOD: SignedDuration = SignedDuration::from_mins(5);
 
 /// A write that an upgrade makes through the API server.
-struct Needed {
+struct RequiredWrite {
     group: &'static str,
     resource: &'static str,
     operations: &'static [&'static str],
@@ -51,62 +51,66 @@ const HEALTH_CHECK: &str =
 const APPLICATIONS: &str = "New pods will be rejected in the namespaces that the webhook selects, so evicted pods will \
  not be replaced";
 /// Stands for all application namespaces.
-const ANY: &str = "";
+const ANY_NAMESPACE: &str = "";
 
-const NEEDED: [Needed; 13] = [
-    Needed {
+const REQUIRED_WRITES: [RequiredWrite; 13] = [
+    RequiredWrite {
         operations: &["CREATE", "UPDATE"],
-        ..needed("rbac.authorization.k8s.io", "clusterroles", ROLES)
+        ..required_write("rbac.authorization.k8s.io", "clusterroles", ROLES)
     },
-    Needed {
+    RequiredWrite {
         operations: &["CREATE", "UPDATE"],
-        ..needed("rbac.authorization.k8s.io", "clusterrolebindings", ROLES)
+        ..required_write("rbac.authorization.k8s.io", "clusterrolebindings", ROLES)
     },
-    needed("", "nodes", NODES),
-    Needed {
+    required_write("", "nodes", NODES),
+    RequiredWrite {
         namespace: Some(KUBE_SYSTEM),
-        ..needed("", "pods", PODS)
+        ..required_write("", "pods", PODS)
     },
-    Needed {
+    RequiredWrite {
         namespace: Some(KUBE_SYSTEM),
         operations: &["CREATE", "UPDATE"],
-        ..needed("coordination.k8s.io", "leases", LEASES)
+        ..required_write("coordination.k8s.io", "leases", LEASES)
     },
-    Needed {
+    RequiredWrite {
         namespace: Some(NODE_LEASES),
         operations: &["CREATE", "UPDATE"],
-        ..needed("coordination.k8s.io", "leases", LEASES)
+        ..required_write("coordination.k8s.io", "leases", LEASES)
     },
-    of_kubeadm("", "configmaps"),
-    of_kubeadm("rbac.authorization.k8s.io", "roles"),
-    of_kubeadm("rbac.authorization.k8s.io", "rolebindings"),
-    of_kubeadm("apps", "daemonsets"),
-    of_kubeadm("apps", "deployments"),
-    Needed {
+    kubeadm_write("", "configmaps"),
+    kubeadm_write("rbac.authorization.k8s.io", "roles"),
+    kubeadm_write("rbac.authorization.k8s.io", "rolebindings"),
+    kubeadm_write("apps", "daemonsets"),
+    kubeadm_write("apps", "deployments"),
+    RequiredWrite {
         then: HEALTH_CHECK,
         operations: &["CREATE"],
-        ..of_kubeadm("batch", "jobs")
+        ..kubeadm_write("batch", "jobs")
     },
-    Needed {
-        namespace: Some(ANY),
-        ..needed("", "pods", APPLICATIONS)
+    RequiredWrite {
+        namespace: Some(ANY_NAMESPACE),
+        ..required_write("", "pods", APPLICATIONS)
     },
 ];
 
-const fn of_kubeadm(group: &'static str, resource: &'static str) -> Needed {
-    Needed {
+const fn kubeadm_write(group: &'static str, resource: &'static str) -> RequiredWrite {
+    RequiredWrite {
         namespace: Some(KUBE_SYSTEM),
         operations: &["CREATE", "UPDATE"],
         by_kubeadm: true,
-        ..needed(group, resource, KUBEADM)
+        ..required_write(group, resource, KUBEADM)
     }
 }
 
 pub(crate) const KUBE_SYSTEM: &str = "kube-system";
 pub(crate) const NODE_LEASES: &str = "kube-node-lease";
 
-const fn needed(group: &'static str, resource: &'static str, then: &'static str) -> Needed {
-    Needed {
+const fn required_write(
+    group: &'static str,
+    resource: &'static str,
+    then: &'static str,
+) -> RequiredWrite {
+    RequiredWrite {
         group,
         resource,
         operations: &["CREATE"],
@@ -125,32 +129,32 @@ struct Webhook {
     name: String,
     /// The index in the configuration's `webhooks`.
     index: usize,
-    service: Service,
+    service: ServiceRef,
     /// The `namespaceSelector`.
     selector: Value,
     /// Whether it has `matchConditions`, which are not evaluated.
     has_conditions: bool,
-    /// Indexes into `NEEDED`. For namespaced writes, the selector must also match.
+    /// Indexes into `REQUIRED_WRITES`. For namespaced writes, the selector must also match.
     covers: Vec<usize>,
 }
 
 #[derive(Debug)]
 struct ApiService {
     name: String,
-    service: Service,
+    service: ServiceRef,
     since: Option<Timestamp>,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Webhooks {
-    /// The labels of the namespaces in `NEEDED`.
+    /// The labels of the namespaces in `REQUIRED_WRITES`.
     labels: BTreeMap<String, Value>,
     all: Vec<Webhook>,
     api_services: Vec<ApiService>,
 }
 
 impl Webhooks {
-    pub(crate) fn see(&mut self, seen: &Seen<'_>) {
+    pub(crate) fn observe(&mut self, seen: &ObservedObject<'_>) {
         match seen.resource {
             "namespaces" => {
                 let labels = seen.at("/metadata/labels").and_then(Value::as_object);
@@ -162,25 +166,25 @@ impl Webhooks {
             }
             "mutatingwebhookconfigurations" | "validatingwebhookconfigurations" => {
                 for (index, hook) in seen.list("/webhooks").iter().enumerate() {
-                    if self.all.len() < MAX_KEPT {
-                        self.all.extend(Webhook::of(seen, index, hook));
+                    if self.all.len() < MAX_TRACKED {
+                        self.all.extend(Webhook::from_json(seen, index, hook));
                     }
                 }
             }
-            "apiregistration.k8s.io/apiservices" => self.see_api_service(seen),
+            "apiregistration.k8s.io/apiservices" => self.observe_api_service(seen),
             _ => {}
         }
     }
 
-    fn see_api_service(&mut self, seen: &Seen<'_>) {
+    fn observe_api_service(&mut self, seen: &ObservedObject<'_>) {
         let is_away = |condition: &&Value| {
             let is = |field: &str, text: &str| condition[field].as_str() == Some(text);
             is("type", "Available") && is("status", "False")
         };
         let conditions = seen.list("/status/conditions");
         if let Some(condition) = conditions.iter().find(is_away)
-            && let Some(service) = Service::of(seen.at("/spec/service"))
-            && self.api_services.len() < MAX_KEPT
+            && let Some(service) = ServiceRef::from_json(seen.at("/spec/service"))
+            && self.api_services.len() < MAX_TRACKED
         {
             let since = condition["lastTransitionTime"].as_str();
             self.api_services.push(ApiService {
@@ -192,36 +196,44 @@ impl Webhooks {
     }
 
     /// Retains only the webhooks that affect an upgrade. Call it after the first pass.
-    pub(crate) fn choose(&mut self, is_kubeadm: bool, backends: &mut Backends) {
+    pub(crate) fn retain_relevant(&mut self, is_kubeadm: bool, backends: &mut Backends) {
         let labels = &self.labels;
         for hook in &mut self.all {
             let selector = &hook.selector;
-            let is_seen = |needed: &Needed| {
+            let is_seen = |needed: &RequiredWrite| {
                 let is_selected = match needed.namespace {
-                    None | Some(ANY) => true,
+                    None | Some(ANY_NAMESPACE) => true,
                     Some(namespace) => selects(selector, labels.get(namespace)),
                 };
                 is_selected && (is_kubeadm || !needed.by_kubeadm)
             };
             hook.covers
-                .retain(|index| NEEDED.get(*index).is_some_and(is_seen));
+                .retain(|index| REQUIRED_WRITES.get(*index).is_some_and(is_seen));
         }
         self.all.retain(|hook| !hook.covers.is_empty());
         let services = self.all.iter().map(|hook| &hook.service);
         for service in services.chain(self.api_services.iter().map(|one| &one.service)) {
-            backends.want(service);
+            backends.track(service);
         }
     }
 
-    pub(crate) fn findings(&self, backends: &Backends, at: Timestamp, out: &mut Vec<Finding>) {
+    pub(crate) fn findings(
+        &self,
+        backends: &Backends,
+        at: Timestamp,
+        out: &mut Vec<UpgradeFinding>,
+    ) {
         for hook in &self.all {
-            let needed = hook.covers.first().and_then(|index| NEEDED.get(*index));
+            let needed = hook
+                .covers
+                .first()
+                .and_then(|index| REQUIRED_WRITES.get(*index));
             let (
                 Some(problem),
-                Some(Needed {
+                Some(RequiredWrite {
                     then, namespace, ..
                 }),
-            ) = (problem(backends.state(&hook.service)), needed)
+            ) = (describe_problem(backends.state(&hook.service)), needed)
             else {
                 continue;
             };
@@ -241,11 +253,11 @@ impl Webhooks {
                 }
                 false => "",
             };
-            out.push(Finding {
+            out.push(UpgradeFinding {
                 check: WEBHOOKS.into(),
                 subject: format!("{kind}/{configuration} {name}"),
-                blocks: !has_conditions && *namespace != Some(ANY),
-                breaks: Breaks::During,
+                blocks: !has_conditions && *namespace != Some(ANY_NAMESPACE),
+                breaks: FailurePhase::During,
                 certainty: match has_conditions {
                     true => Certainty::Possible,
                     false => Certainty::Likely,
@@ -274,24 +286,24 @@ impl Webhooks {
             } = api_service;
             let state = backends.state(service);
             let lasts = match state {
-                State::NoService => INSTALLS_WITHIN,
-                _ => RESTARTS_WITHIN,
+                BackendState::NoService => INSTALL_GRACE_PERIOD,
+                _ => RESTART_GRACE_PERIOD,
             };
             let is_new = since.is_none_or(|since| at.duration_since(since) < lasts);
-            let Some(problem) = problem(state).filter(|_| !is_new) else {
+            let Some(problem) = describe_problem(state).filter(|_| !is_new) else {
                 continue;
             };
             let command = match state {
-                State::NoService => ShellCommand::new("kubectl delete apiservice").arg(name),
+                BackendState::NoService => ShellCommand::new("kubectl delete apiservice").arg(name),
                 _ => ShellCommand::new("kubectl")
                     .option("-n", &service.namespace)
                     .literal("get pods"),
             };
-            out.push(Finding {
+            out.push(UpgradeFinding {
                 check: API_SERVICES.into(),
                 subject: name.clone(),
                 blocks: false,
-                breaks: Breaks::Before,
+                breaks: FailurePhase::Before,
                 certainty: Certainty::Certain,
                 problem: format!(
                     "APIService {name} is unavailable because its Service {service} \
@@ -299,7 +311,7 @@ impl Webhooks {
                      clients that rely on full API discovery will fail."
                 ),
                 advice: match state {
-                    State::NoService => {
+                    BackendState::NoService => {
                         "If the component that provided this API was uninstalled, delete the \
                      leftover APIService."
                             .into()
@@ -314,9 +326,9 @@ impl Webhooks {
 
 impl Webhook {
     /// Returns `None` if the webhook cannot affect an upgrade.
-    fn of(seen: &Seen<'_>, index: usize, hook: &Value) -> Option<Self> {
-        let service = Service::of(hook.pointer("/clientConfig/service"))?;
-        let has_conditions = !list(Some(hook), "/matchConditions").is_empty();
+    fn from_json(seen: &ObservedObject<'_>, index: usize, hook: &Value) -> Option<Self> {
+        let service = ServiceRef::from_json(hook.pointer("/clientConfig/service"))?;
+        let has_conditions = !array_at(Some(hook), "/matchConditions").is_empty();
         // The objects' labels are unknown. Assume none, as most selectors only exclude labels.
         let sees_all = selects(&hook["objectSelector"], None);
         let selector = hook["namespaceSelector"].clone();
@@ -326,17 +338,18 @@ impl Webhook {
         {
             return None;
         }
-        let rules = list(Some(hook), "/rules");
-        let is_covered = |needed: &Needed| rules.iter().any(|rule| needed.is_in(rule));
-        let covers = NEEDED
+        let rules = array_at(Some(hook), "/rules");
+        let is_covered =
+            |needed: &RequiredWrite| rules.iter().any(|rule| needed.is_matched_by(rule));
+        let covers = REQUIRED_WRITES
             .iter()
             .enumerate()
             .filter(|(_, needed)| is_covered(needed));
         let covers: Vec<_> = covers.map(|(index, _)| index).collect();
         (!covers.is_empty()).then(|| Webhook {
             kind: seen.resource.trim_end_matches('s').into(),
-            configuration: short(seen.name),
-            name: short(hook["name"].as_str().unwrap_or_default()),
+            configuration: truncate_name(seen.name),
+            name: truncate_name(hook["name"].as_str().unwrap_or_default()),
             index,
             service,
             selector,
@@ -347,15 +360,15 @@ impl Webhook {
 }
 
 /// Returns whether a rule matches the RBAC roles that an upgraded API server writes.
-pub(crate) fn is_about_roles(rule: &Value) -> bool {
-    let mut needed = NEEDED.iter().filter(|needed| needed.then == ROLES);
-    needed.any(|needed| needed.is_in(rule))
+pub(crate) fn matches_roles(rule: &Value) -> bool {
+    let mut needed = REQUIRED_WRITES.iter().filter(|needed| needed.then == ROLES);
+    needed.any(|needed| needed.is_matched_by(rule))
 }
 
-impl Needed {
-    fn is_in(&self, rule: &Value) -> bool {
+impl RequiredWrite {
+    fn is_matched_by(&self, rule: &Value) -> bool {
         let has = |field: &str, wanted: &[&str]| {
-            let mut all = list(Some(rule), field).iter().filter_map(Value::as_str);
+            let mut all = array_at(Some(rule), field).iter().filter_map(Value::as_str);
             all.any(|one| one == "*" || wanted.contains(&one))
         };
         let scope = match self.namespace {

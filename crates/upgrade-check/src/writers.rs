@@ -2,9 +2,9 @@
 //! trace, and an object records at most ten updating managers (kubernetes/apimachinery:
 //! `pkg/util/managedfields/internal/capmanagers.go`).
 
-use crate::finding::{Breaks, Certainty, Few, Finding, OLD_CLIENTS};
+use crate::finding::{Certainty, FailurePhase, NameSample, OLD_CLIENTS, UpgradeFinding};
 use crate::releases::releases;
-use crate::seen::{Seen, short};
+use crate::seen::{ObservedObject, truncate_name};
 use crate::upgrade::Upgrade;
 use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeMap;
@@ -18,7 +18,7 @@ const MAX_VERSIONS: usize = 20;
 struct Writer {
     /// The time of the last write, by API version.
     last: BTreeMap<String, Timestamp>,
-    objects: Few,
+    objects: NameSample,
     /// The last object seen, so that each is counted once.
     latest: String,
 }
@@ -27,18 +27,18 @@ struct Writer {
 pub(crate) struct Writers(BTreeMap<(String, String), Writer>);
 
 /// Returns whether the upgrade removes a version of this object's kind.
-pub(crate) fn wants(seen: &Seen<'_>, upgrade: &Upgrade) -> bool {
+pub(crate) fn wants(seen: &ObservedObject<'_>, upgrade: &Upgrade) -> bool {
     let (group, _) = seen.api_version.split_once('/').unwrap_or_default();
     let mut ending = releases().unserved.iter();
     ending.any(|(name, since)| {
         let of_kind = name.split_once(' ').filter(|(_, kind)| *kind == seen.kind);
-        upgrade.passes(*since)
+        upgrade.crosses(*since)
             && of_kind.is_some_and(|(version, _)| version.split('/').next() == Some(group))
     })
 }
 
 impl Writers {
-    pub(crate) fn see(&mut self, seen: &Seen<'_>) {
+    pub(crate) fn observe(&mut self, seen: &ObservedObject<'_>) {
         for entry in seen.list("/metadata/managedFields") {
             let text = |name: &str| entry[name].as_str();
             let (Some(by), Some(version), Some(time)) =
@@ -53,12 +53,12 @@ impl Writers {
             if by.starts_with("kube-") || by.starts_with("api-priority-and-fairness") {
                 continue;
             }
-            let key = (short(seen.kind), short(by));
+            let key = (truncate_name(seen.kind), truncate_name(by));
             if self.0.len() >= MAX_WRITERS && !self.0.contains_key(&key) {
                 continue;
             }
             let writer = self.0.entry(key).or_default();
-            let version = short(version);
+            let version = truncate_name(version);
             let is_old = releases()
                 .unserved
                 .contains_key(format!("{version} {}", seen.kind).as_str());
@@ -66,7 +66,7 @@ impl Writers {
                 let last = writer.last.entry(version).or_insert(time);
                 *last = time.max(*last);
             }
-            let name = short(&seen.full_name());
+            let name = truncate_name(&seen.full_name());
             if is_old && writer.latest != name {
                 writer.objects.add(&name);
                 writer.latest = name;
@@ -74,7 +74,7 @@ impl Writers {
         }
     }
 
-    pub(crate) fn findings(&self, upgrade: &Upgrade, at: Timestamp, out: &mut Vec<Finding>) {
+    pub(crate) fn findings(&self, upgrade: &Upgrade, at: Timestamp, out: &mut Vec<UpgradeFinding>) {
         for ((kind, by), writer) in &self.0 {
             // Only the last write counts: a newer API version means that the client was updated.
             let Some((version, last)) = writer.last.iter().max_by_key(|(_, last)| **last) else {
@@ -83,17 +83,17 @@ impl Writers {
             let ends = releases()
                 .unserved
                 .get(format!("{version} {kind}").as_str());
-            let Some(ends) = ends.filter(|ends| upgrade.passes(**ends)) else {
+            let Some(ends) = ends.filter(|ends| upgrade.crosses(**ends)) else {
                 continue;
             };
             if at.duration_since(*last) > RECENT {
                 continue;
             }
-            out.push(Finding {
+            out.push(UpgradeFinding {
                 check: OLD_CLIENTS.into(),
                 subject: format!("{by} {kind}"),
                 blocks: false,
-                breaks: Breaks::After,
+                breaks: FailurePhase::After,
                 certainty: Certainty::Likely,
                 problem: format!(
                     "Client {by} uses the deprecated {version} API to write {kind} objects \

@@ -4,15 +4,15 @@ use super::cost::{Cost, ProcessCpu, measure, median, print_medians};
 use super::filled::filled_server;
 use super::mounted::{Mounted, pieces};
 use super::programs::{self, Programs};
-use super::report::{Measured, Puts, Report, machine};
+use super::report::{Measured, PutLatencies, Report, machine};
 use anyhow::{Context, Result};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
-use test_support::etcd_server::Server;
-use test_support::faulty_disk::Filesystem;
+use test_support::etcd_server::TestEtcd;
+use test_support::faulty_disk::FaultyDiskFormat;
 use xtask::command::{run as run_command, target_dir};
 
 /// How long the load is measured without backups.
@@ -48,9 +48,9 @@ pub(super) struct Args {
 pub(super) fn run(args: &Args) -> Result<()> {
     let (size_mib, keys, runs) = (args.size_mib, args.keys, args.runs);
     let filesystem = if args.ext4 {
-        Filesystem::Ext4
+        FaultyDiskFormat::Ext4
     } else {
-        Filesystem::Xfs
+        FaultyDiskFormat::Xfs
     };
     let Programs {
         binaries,
@@ -60,7 +60,7 @@ pub(super) fn run(args: &Args) -> Result<()> {
     let scratch = tempfile::tempdir_in(target_dir())?;
     let mounted = Mounted::new(filesystem, scratch.path(), (size_mib << 20) * 8 + (1 << 30))?;
     let (disk_name, disk) = match (&mounted, filesystem) {
-        (Some(mounted), Filesystem::Xfs) => ("XFS with reflinks", mounted.dir.as_path()),
+        (Some(mounted), FaultyDiskFormat::Xfs) => ("XFS with reflinks", mounted.dir.as_path()),
         (Some(mounted), _) => ("ext4", mounted.dir.as_path()),
         (None, _) => ("this filesystem: mounting needs root", scratch.path()),
     };
@@ -75,7 +75,7 @@ pub(super) fn run(args: &Args) -> Result<()> {
     load.latencies();
     std::thread::sleep(Duration::from_secs(IDLE_S));
     let load_cpu = idle.used()? / IDLE_S as f64;
-    let idle_puts = Puts::of(load.latencies());
+    let idle_puts = PutLatencies::of(load.latencies());
     println!(
         "under a load of {} puts/s that takes {load_cpu:.2} CPU of the server; a put takes p99 {:.1} ms, worst {:.1} ms",
         Load::PUTS_PER_S,
@@ -85,7 +85,7 @@ pub(super) fn run(args: &Args) -> Result<()> {
     let growth = (database_mib(&server)? - idle_mib) / IDLE_S as f64;
     println!("the load alone grows the database by {growth:.2} MiB/s");
     let saved = disk.join("saved.db");
-    let theirs: Turn<'_> = (
+    let theirs: Contender<'_> = (
         THEIRS,
         Box::new(|| {
             let mut save = Command::new(&binaries.etcdctl);
@@ -98,7 +98,7 @@ pub(super) fn run(args: &Args) -> Result<()> {
             vec![save, status]
         }),
     );
-    let ours = |name, source: &'static str| -> Turn<'_> {
+    let ours = |name, source: &'static str| -> Contender<'_> {
         let repository = disk.join(source);
         let (lifeboat, server) = (&lifeboat, &server);
         (
@@ -131,7 +131,7 @@ pub(super) fn run(args: &Args) -> Result<()> {
     print_latencies("without a backup", idle_puts);
     let mut measured = Vec::new();
     for (name, costs, puts) in results {
-        let puts = Puts::of(puts);
+        let puts = PutLatencies::of(puts);
         print_latencies(name, puts);
         measured.push(Measured::of(name, median(&costs), puts));
     }
@@ -160,13 +160,13 @@ type Measurements<'t> = (&'t str, Vec<Cost>, Vec<Duration>);
 /// Measures each tool in turn. etcd-lifeboat's first backup of the day is excluded, because it
 /// shares no pages and is also compared with the member, which etcd's tools do not do.
 fn in_turns<'t>(
-    server: &Server,
+    server: &TestEtcd,
     load: &Load,
     load_cpu: f64,
-    turns: &'t [Turn<'_>],
+    turns: &'t [Contender<'_>],
     args: &Args,
 ) -> Result<Vec<Measurements<'t>>> {
-    let backup = |(name, commands): &Turn<'_>, note: &str| -> Result<(Cost, Vec<Duration>)> {
+    let backup = |(name, commands): &Contender<'_>, note: &str| -> Result<(Cost, Vec<Duration>)> {
         std::thread::sleep(Duration::from_secs(args.pause));
         // Flush the previous tool's writes so that they do not count against this one.
         run_command(&mut Command::new("sync"))?;
@@ -189,9 +189,9 @@ fn in_turns<'t>(
             written_mib: sum(|cost| cost.written_mib),
         };
         // Print each result at once: a large database takes an hour, and a later run can fail.
-        let Puts {
+        let PutLatencies {
             p99_ms, worst_ms, ..
-        } = Puts::of(puts.clone());
+        } = PutLatencies::of(puts.clone());
         println!(
             "{name}{note}: {wall_s:.1} s, {:.1} s of CPU ({etcd_s:.1} s in etcd), {:.0} MiB of memory, {:.0} MiB written; a put meanwhile: p99 {p99_ms:.1} ms, worst {worst_ms:.1} ms; the database grew by {growth_mib:.0} MiB and is in {} pieces",
             cost.cpu_s,
@@ -219,11 +219,11 @@ fn in_turns<'t>(
 }
 
 /// The name and the commands of a tool under comparison.
-type Turn<'t> = (&'static str, Box<dyn Fn() -> Vec<Command> + 't>);
+type Contender<'t> = (&'static str, Box<dyn Fn() -> Vec<Command> + 't>);
 
 pub(super) fn cluster_backup(
     lifeboat: &Path,
-    server: &Server,
+    server: &TestEtcd,
     repository: &Path,
     source: &str,
 ) -> Command {
@@ -239,7 +239,7 @@ pub(super) fn cluster_backup(
 }
 
 /// The size that counts against the quota. The file itself grows in larger steps.
-fn database_mib(server: &Server) -> Result<f64> {
+fn database_mib(server: &TestEtcd) -> Result<f64> {
     let status = server.etcdctl_ok(&["endpoint", "status", "-w", "json"]);
     let status: serde_json::Value = serde_json::from_str(&status)?;
     let bytes = status.pointer("/0/Status/dbSize");
@@ -247,7 +247,7 @@ fn database_mib(server: &Server) -> Result<f64> {
     Ok(bytes.context("the status has no database size")? / f64::from(1 << 20))
 }
 
-fn print_latencies(name: &str, puts: Puts) {
+fn print_latencies(name: &str, puts: PutLatencies) {
     println!(
         "| {name} | {} | {:.1} ms | {:.1} ms | {:.1} ms | {:.1} ms |",
         puts.number, puts.p50_ms, puts.p99_ms, puts.p999_ms, puts.worst_ms
@@ -264,7 +264,7 @@ struct Load {
 impl Load {
     const PUTS_PER_S: u64 = 200;
 
-    fn start(server: &Server) -> Load {
+    fn start(server: &TestEtcd) -> Load {
         let stop = Arc::new(AtomicBool::new(false));
         let took = Arc::new(Mutex::new(Vec::new()));
         let (stopped, client, taking) = (stop.clone(), server.client(), took.clone());

@@ -9,9 +9,9 @@ use anyhow::{Context, Result, bail};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use test_support::etcd_client::Change;
-use test_support::etcd_server::Server;
-use test_support::faulty_disk::Filesystem;
+use test_support::etcd_client::TxnOperation;
+use test_support::etcd_server::TestEtcd;
+use test_support::faulty_disk::FaultyDiskFormat;
 use xtask::command::{output, target_dir};
 
 const CHANGES_AT_ONCE: usize = 50;
@@ -42,7 +42,7 @@ pub(super) struct Args {
 }
 
 /// The measurements taken after one backup.
-struct After {
+struct ChurnSample {
     cost: Cost,
     changed_bytes: u64,
     /// The disk usage of all backups together.
@@ -57,9 +57,9 @@ pub(super) fn run(args: &Args) -> Result<()> {
     } = programs::provide(None)?;
     let scratch = tempfile::tempdir_in(target_dir())?;
     let filesystem = if args.btrfs {
-        Filesystem::Btrfs
+        FaultyDiskFormat::Btrfs
     } else {
-        Filesystem::Xfs
+        FaultyDiskFormat::Xfs
     };
     let disk_bytes = (args.size_mib << 20) * 8 + (4 << 30);
     let Some(disk) = Mounted::new(filesystem, scratch.path(), disk_bytes)? else {
@@ -139,14 +139,14 @@ pub(super) fn run(args: &Args) -> Result<()> {
     Ok(())
 }
 
-fn median(all: &[After], value: fn(&After) -> f64) -> f64 {
+fn median(all: &[ChurnSample], value: fn(&ChurnSample) -> f64) -> f64 {
     let mut values: Vec<_> = all.iter().map(value).collect();
     values.sort_by(f64::total_cmp);
     values.get(values.len() / 2).copied().unwrap_or_default()
 }
 
 /// Returns the disk usage without etcd's data directory, which shares no blocks with the backups.
-fn others_bytes(disk: &Path, server: &Server) -> Result<u64> {
+fn others_bytes(disk: &Path, server: &TestEtcd) -> Result<u64> {
     output(Command::new("sync").arg("-f").arg(disk))?;
     let numbers = |said: String| -> Result<Vec<u64>> {
         let words = said.split_whitespace().map_while(|word| word.parse().ok());
@@ -167,13 +167,13 @@ fn others_bytes(disk: &Path, server: &Server) -> Result<u64> {
     Ok(((blocks - free) * block_bytes).saturating_sub(etcd_bytes))
 }
 
-fn look(server: &Server, repository: &Path, cost: Cost, used_bytes: u64) -> Result<After> {
+fn look(server: &TestEtcd, repository: &Path, cost: Cost, used_bytes: u64) -> Result<ChurnSample> {
     let newest = newest(repository)?;
     let record = std::fs::read(newest.join("backup.json"))?;
     let record: Value = serde_json::from_slice(&record)?;
     let field = |name: &str| record.get(name).cloned().unwrap_or_default();
     let name = newest.file_name().context("a name")?.to_string_lossy();
-    Ok(After {
+    Ok(ChurnSample {
         cost,
         changed_bytes: field("changed_bytes").as_u64().unwrap_or_default(),
         used_bytes,
@@ -190,7 +190,7 @@ fn newest(repository: &Path) -> Result<PathBuf> {
 
 /// Writes the next keys in rotation and compacts. The API server compacts as often as backups are
 /// taken, every five minutes.
-fn change(server: &Server, args: &Args, changed: &mut u64) {
+fn change(server: &TestEtcd, args: &Args, changed: &mut u64) {
     let client = server.client();
     let at_once = ((args.keys as f64 * args.percent / 100.0) as u64).max(1);
     let (_, revision) = client.member_id_and_revision();
@@ -201,9 +201,13 @@ fn change(server: &Server, args: &Args, changed: &mut u64) {
             "/registry/pods/namespace-{:04}/pod-{number:08}",
             number % 97
         );
-        Change::Put(key.into_bytes(), changed.to_le_bytes().repeat(64), 0)
+        TxnOperation::Put(key.into_bytes(), changed.to_le_bytes().repeat(64), 0)
     };
     let changes: Vec<_> = (0..at_once).map(|_| change()).collect();
-    client.transact_many(changes.chunks(CHANGES_AT_ONCE).map(<[Change]>::to_vec));
+    client.transact_many(
+        changes
+            .chunks(CHANGES_AT_ONCE)
+            .map(<[TxnOperation]>::to_vec),
+    );
     client.compact(revision);
 }

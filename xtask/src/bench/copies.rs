@@ -11,10 +11,10 @@ use std::io::{BufReader, Read};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
-use test_support::etcd_client::Change;
-use test_support::etcd_server::Server;
+use test_support::etcd_client::TxnOperation;
+use test_support::etcd_server::TestEtcd;
 use test_support::http_server::HttpServer;
-use test_support::object_stores::{PLAIN_BUCKET, S3};
+use test_support::object_stores::{PLAIN_BUCKET, TestS3Server};
 use xtask::command::{output, target_dir};
 
 const CHANGES_AT_ONCE: u64 = 50;
@@ -42,28 +42,29 @@ pub(super) struct Args {
 }
 
 /// Runs the upload tools under comparison.
-struct Ways {
+struct UploadTools {
     lifeboat: PathBuf,
     dir: PathBuf,
-    far: Option<FarStore>,
+    far: Option<DelayedStore>,
 }
 
 /// An object store behind a proxy that delays each request.
-struct FarStore {
-    store: S3,
+struct DelayedStore {
+    store: TestS3Server,
     way: HttpServer,
 }
 
-impl FarStore {
+impl DelayedStore {
     fn start(dir: &Path, delay: Duration) -> Result<Self> {
-        let store = S3::start(dir).context("no object store: run `cargo xtask kubernetes`")?;
+        let store =
+            TestS3Server::start(dir).context("no object store: run `cargo xtask kubernetes`")?;
         let address = store.address.clone();
         let way = HttpServer::start(move |request| {
             std::thread::sleep(delay);
             let body = request.body();
-            request.pass_on(&address, &body)
+            request.forward(&address, &body)
         });
-        Ok(FarStore { store, way })
+        Ok(DelayedStore { store, way })
     }
 }
 
@@ -81,8 +82,8 @@ pub(super) fn run(args: &Args) -> Result<()> {
     } = programs::provide(args.program.as_deref())?;
     let scratch = tempfile::tempdir_in(target_dir())?;
     let delay = args.store_delay_ms.map(Duration::from_millis);
-    let far = delay.map(|delay| FarStore::start(scratch.path(), delay));
-    let ways = Ways {
+    let far = delay.map(|delay| DelayedStore::start(scratch.path(), delay));
+    let ways = UploadTools {
         lifeboat,
         dir: scratch.path().into(),
         far: far.transpose()?,
@@ -122,7 +123,7 @@ pub(super) fn run(args: &Args) -> Result<()> {
     ways.bring_back(args.runs)
 }
 
-impl Ways {
+impl UploadTools {
     fn path(&self, name: &str) -> PathBuf {
         self.dir.join(name)
     }
@@ -139,7 +140,7 @@ impl Ways {
     fn client(&self, program: &Path) -> Command {
         let mut command = Command::new(program);
         if let Some(far) = &self.far {
-            command.envs(far.store.settings());
+            command.envs(far.store.client_env());
             command.env("AWS_ENDPOINT_URL", format!("http://{}", far.way.address));
         }
         command
@@ -179,7 +180,7 @@ impl Ways {
     }
 
     /// Takes a backup and uploads it with each tool.
-    fn copy_all(&self, server: &Server) -> Result<[Sent; 3]> {
+    fn copy_all(&self, server: &TestEtcd) -> Result<[Sent; 3]> {
         let backups = self.path("backups");
         let mut backup = cluster_backup(&self.lifeboat, server, &backups, "auto");
         output(backup.args(["--type", "RetentionNumber", "--max-number-of-backups", "1"]))?;
@@ -327,7 +328,7 @@ fn changed_pages(before: &Path, after: &Path) -> Result<f64> {
 
 /// Writes `count` keys and compacts the earlier revisions, as the API server does every five
 /// minutes.
-pub(super) fn write_keys(server: &Server, keys: u64, count: u64, written: &mut u64) {
+pub(super) fn write_keys(server: &TestEtcd, keys: u64, count: u64, written: &mut u64) {
     let client = server.client();
     let before = client.member_id_and_revision().1;
     let first = *written;
@@ -339,7 +340,7 @@ pub(super) fn write_keys(server: &Server, keys: u64, count: u64, written: &mut u
             // A transaction can have a key only once.
             false => (random(first + group) % keys + member * (keys / CHANGES_AT_ONCE)) % keys,
         };
-        Change::Put(
+        TxnOperation::Put(
             key_of(number).into_bytes(),
             object(number, first + index),
             0,
@@ -348,7 +349,7 @@ pub(super) fn write_keys(server: &Server, keys: u64, count: u64, written: &mut u
     let changes: Vec<_> = (0..count).map(change).collect();
     *written += count;
     let changes = changes.chunks(CHANGES_AT_ONCE as usize);
-    client.transact_many(changes.map(<[Change]>::to_vec));
+    client.transact_many(changes.map(<[TxnOperation]>::to_vec));
     client.compact(before);
 }
 

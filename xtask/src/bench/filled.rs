@@ -2,13 +2,13 @@
 
 use anyhow::Result;
 use std::path::Path;
-use test_support::etcd_binaries::Binaries;
-use test_support::etcd_client::Change;
-use test_support::etcd_server::{Options, Server};
+use test_support::etcd_binaries::EtcdInstallation;
+use test_support::etcd_client::TxnOperation;
+use test_support::etcd_server::{TestEtcd, TestEtcdOptions};
 
 /// Saves a snapshot of a newly filled server.
 pub(super) fn make_snapshot(
-    binaries: &Binaries,
+    binaries: &EtcdInstallation,
     size_mib: u64,
     keys: u64,
     out: &Path,
@@ -22,11 +22,11 @@ pub(super) fn make_snapshot(
 /// Starts a server and fills it to the given size, with overwrites and deletions. It only syncs its
 /// writes if `disk` is set.
 pub(super) fn filled_server(
-    binaries: &Binaries,
+    binaries: &EtcdInstallation,
     size_mib: u64,
     keys: u64,
     disk: Option<&Path>,
-) -> Server {
+) -> TestEtcd {
     const CHANGES_AT_ONCE: u64 = 64;
     let mut flags = vec![
         format!("--quota-backend-bytes={}", (size_mib + 4096) << 20),
@@ -35,12 +35,12 @@ pub(super) fn filled_server(
     if disk.is_none() {
         flags.push("--unsafe-no-fsync".into());
     }
-    let options = Options {
+    let options = TestEtcdOptions {
         flags,
         disk: disk.map(Path::to_path_buf),
-        ..Options::default()
+        ..TestEtcdOptions::default()
     };
-    let server = Server::start_with(binaries, &options);
+    let server = TestEtcd::start_with(binaries, &options);
     let client = server.client();
     // Each key is written about three times.
     let changes = keys * 3;
@@ -56,10 +56,10 @@ pub(super) fn filled_server(
             number % keys
         );
         if number % 50 == 49 {
-            return Change::DeleteRange(key.into_bytes(), Vec::new());
+            return TxnOperation::DeleteRange(key.into_bytes(), Vec::new());
         }
         let value = number.to_le_bytes().repeat(value_bytes / 8 + 1);
-        Change::Put(key.into_bytes(), value, 0)
+        TxnOperation::Put(key.into_bytes(), value, 0)
     };
     client.transact_many((0..changes / CHANGES_AT_ONCE).map(|batch| {
         (0..CHANGES_AT_ONCE)

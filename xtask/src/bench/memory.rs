@@ -3,16 +3,16 @@
 use super::cost::ProcessCpu;
 use super::programs::{self, Programs};
 use anyhow::{Context, Result, bail, ensure};
-use change_log::{SegmentName, known_to};
+use change_log::{SegmentName, covered_until};
 use jiff::Timestamp;
 use serde_json::json;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
-use test_support::etcd_binaries::Binaries;
-use test_support::etcd_client::Change;
-use test_support::etcd_server::{Options, Server};
+use test_support::etcd_binaries::EtcdInstallation;
+use test_support::etcd_client::TxnOperation;
+use test_support::etcd_server::{TestEtcd, TestEtcdOptions};
 use test_support::peak_memory::PeakMemory;
 use xtask::command::{output, target_dir};
 
@@ -106,11 +106,11 @@ pub(super) fn run(args: &Args) -> Result<()> {
         bench.log_reaches(after_burst)
     })?;
     let (took, segments) = (burst_began.1.elapsed(), bench.segments());
-    let has_gap = known_to(&segments, before_burst) < after_burst;
+    let has_gap = covered_until(&segments, before_burst) < after_burst;
     // A segment ends at the time when its source was read from etcd.
     let mut with_burst = segments
         .iter()
-        .filter(|one| one.to.complete() >= after_burst);
+        .filter(|one| one.to.last_complete_revision() >= after_burst);
     let read_at = with_burst.next().context("no segment has the burst")?.until;
     let read_after_s = read_at.duration_since(burst_began.0).as_secs();
     println!(
@@ -167,7 +167,7 @@ pub(super) fn run(args: &Args) -> Result<()> {
 impl Bench {
     /// Starts a backup server with the default schedule, which keeps one backup and uploads to a
     /// directory.
-    fn start(program: PathBuf, etcd: &Server, dir: &Path) -> Result<Self> {
+    fn start(program: PathBuf, etcd: &TestEtcd, dir: &Path) -> Result<Self> {
         let mut keygen = Command::new(&program);
         let public_key = output(keygen.args(["offsite", "keygen"]).arg(dir.join("key")))?;
         std::fs::write(dir.join("key.pub"), public_key)?;
@@ -180,14 +180,19 @@ impl Bench {
         })
     }
 
-    fn restart_server(&mut self, etcd: &Server, flags: &[&str]) -> Result<()> {
+    fn restart_server(&mut self, etcd: &TestEtcd, flags: &[&str]) -> Result<()> {
         self.server.0.kill()?;
         self.server.0.wait()?;
         self.server = Self::spawn_server(&self.program, etcd, &self.dir, flags)?;
         Ok(())
     }
 
-    fn spawn_server(program: &Path, etcd: &Server, dir: &Path, flags: &[&str]) -> Result<Running> {
+    fn spawn_server(
+        program: &Path,
+        etcd: &TestEtcd,
+        dir: &Path,
+        flags: &[&str],
+    ) -> Result<Running> {
         let mut command = Command::new(program);
         command
             .args(["backup-server", "--listen=127.0.0.1:0", "--min-free=1"])
@@ -206,7 +211,7 @@ impl Bench {
         Ok(Running(command.spawn()?))
     }
 
-    fn measure_commands(&mut self, etcd: &Server, before_burst: Timestamp) -> Result<()> {
+    fn measure_commands(&mut self, etcd: &TestEtcd, before_burst: Timestamp) -> Result<()> {
         let time = before_burst.to_string();
         for line in [
             // `space` needs the most memory, so run it before the burst's segments are merged.
@@ -284,14 +289,14 @@ impl Bench {
         let entries = entries.into_iter().flatten().flatten();
         let names = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
         let mut names: Vec<SegmentName> = names.collect();
-        names.sort_by_key(SegmentName::order);
+        names.sort_by_key(SegmentName::sort_key);
         names
     }
 
     fn log_reaches(&self, revision: i64) -> bool {
         self.segments()
             .iter()
-            .any(|name| name.to.complete() >= revision)
+            .any(|name| name.to.last_complete_revision() >= revision)
     }
 
     fn wait_for(&mut self, what: &str, is_done: impl Fn(&Self) -> bool) -> Result<()> {
@@ -307,15 +312,15 @@ impl Bench {
     }
 }
 
-fn member_flags(etcd: &Server) -> [String; 2] {
+fn member_flags(etcd: &TestEtcd) -> [String; 2] {
     [
         format!("--endpoints={}", etcd.endpoint),
         format!("--data-dir={}", etcd.data_dir().display()),
     ]
 }
 
-fn start_etcd(binaries: &Binaries, dir: &Path) -> Server {
-    let options = Options {
+fn start_etcd(binaries: &EtcdInstallation, dir: &Path) -> TestEtcd {
+    let options = TestEtcdOptions {
         flags: vec![
             format!("--quota-backend-bytes={}", 16u64 << 30),
             format!("--max-txn-ops={MAX_TRANSACTION_CHANGES}"),
@@ -325,14 +330,14 @@ fn start_etcd(binaries: &Binaries, dir: &Path) -> Server {
             "--snapshot-catchup-entries=100".into(),
         ],
         disk: Some(dir.into()),
-        ..Options::default()
+        ..TestEtcdOptions::default()
     };
-    Server::start_with(binaries, &options)
+    TestEtcd::start_with(binaries, &options)
 }
 
 /// Writes what the commands need to take this for a cluster: a node, a namespace and the definition
 /// of the resource.
-fn write_cluster(etcd: &Server) {
+fn write_cluster(etcd: &TestEtcd) {
     let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "node-1"},
         "status": {"nodeInfo": {"kubeletVersion": "v1.35.0"}}});
     let namespace =
@@ -357,7 +362,12 @@ fn write_cluster(etcd: &Server) {
 
 /// The names are not in the order of their creation, so every segment of the change log has keys
 /// from everywhere. That is the hardest case for a reader.
-fn write_objects(etcd: &Server, args: &Args, numbers: impl Iterator<Item = u64>, generation: u64) {
+fn write_objects(
+    etcd: &TestEtcd,
+    args: &Args,
+    numbers: impl Iterator<Item = u64>,
+    generation: u64,
+) {
     let now = Timestamp::now().strftime("%FT%TZ").to_string();
     let mut changes = numbers.map(|number| {
         let scattered = number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
@@ -369,7 +379,7 @@ fn write_objects(etcd: &Server, args: &Args, numbers: impl Iterator<Item = u64>,
         value += &word.repeat(args.object_bytes.saturating_sub(value.len()) / word.len() + 1);
         value += r#""}}"#;
         let key = format!("/registry/example.com/widgets/{namespace}/{name}");
-        Change::Put(key.into_bytes(), value.into_bytes(), 0)
+        TxnOperation::Put(key.into_bytes(), value.into_bytes(), 0)
     });
     let count = (TRANSACTION_BYTES / args.object_bytes.max(1)).clamp(1, MAX_TRANSACTION_CHANGES);
     let transactions = std::iter::from_fn(|| {

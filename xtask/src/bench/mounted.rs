@@ -3,7 +3,7 @@
 use anyhow::{Context, Result};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use test_support::faulty_disk::Filesystem;
+use test_support::faulty_disk::FaultyDiskFormat;
 use xtask::command::{output, run as run_command};
 
 /// A loopback filesystem that is unmounted on drop.
@@ -14,12 +14,12 @@ pub(super) struct Mounted {
 impl Mounted {
     /// Mounts XFS with reflinks. Returns `None` without permission to mount.
     pub(super) fn xfs(scratch: &Path, bytes: u64) -> Result<Option<Mounted>> {
-        Mounted::new(Filesystem::Xfs, scratch, bytes)
+        Mounted::new(FaultyDiskFormat::Xfs, scratch, bytes)
     }
 
     /// Returns `None` without permission to mount.
     pub(super) fn new(
-        filesystem: Filesystem,
+        filesystem: FaultyDiskFormat,
         scratch: &Path,
         bytes: u64,
     ) -> Result<Option<Mounted>> {

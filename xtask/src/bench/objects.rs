@@ -9,8 +9,8 @@ use jiff::Timestamp;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
-use test_support::etcd_binaries::Binaries;
-use test_support::etcd_server::{Prepared, Server};
+use test_support::etcd_binaries::EtcdInstallation;
+use test_support::etcd_server::{PreparedMember, TestEtcd};
 use xtask::command::{output, target_dir};
 
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -45,7 +45,7 @@ impl Drop for BackupServer {
 }
 
 impl BackupServer {
-    fn start(lifeboat: &Path, server: &Server, repository: &Path) -> Result<Self> {
+    fn start(lifeboat: &Path, server: &TestEtcd, repository: &Path) -> Result<Self> {
         let mut command = Command::new(lifeboat);
         command
             .args(["backup-server", "--schedule", "@every 1s", "--min-free=1"])
@@ -102,9 +102,9 @@ pub(super) fn run(args: &Args) -> Result<()> {
 }
 
 fn with_a_temporary_etcd(
-    binaries: &Binaries,
+    binaries: &EtcdInstallation,
     etcdutl: &Path,
-    server: &Server,
+    server: &TestEtcd,
     key: &str,
     runs: usize,
 ) -> Result<()> {
@@ -112,12 +112,12 @@ fn with_a_temporary_etcd(
     let mut all = Vec::new();
     for _ in 0..runs {
         let start = Instant::now();
-        let member = Prepared::new(binaries);
+        let member = PreparedMember::new(binaries);
         let mut restore = Command::new(etcdutl);
         restore.args(["snapshot", "restore"]).arg(&snapshot);
         restore.arg("--data-dir").arg(member.data_dir());
         output(restore.args(member.flags()))?;
-        for member in Prepared::start(vec![member]) {
+        for member in PreparedMember::start(vec![member]) {
             member.etcdctl_ok(&["get", key]);
         }
         all.push(start.elapsed().as_secs_f64());
@@ -141,7 +141,7 @@ fn last_revision(log: &Path) -> i64 {
     revisions.max().unwrap_or_default()
 }
 
-fn wait_for_log(log: &Path, server: &Server) -> Result<()> {
+fn wait_for_log(log: &Path, server: &TestEtcd) -> Result<()> {
     let revision = server.client().member_id_and_revision().1;
     wait_until_it_is(log, |log| last_revision(log) >= revision)
 }

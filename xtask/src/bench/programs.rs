@@ -3,11 +3,11 @@
 use crate::dist;
 use anyhow::{Context, Result, bail};
 use std::path::{Path, PathBuf};
-use test_support::etcd_binaries::{Binaries, Version, find};
+use test_support::etcd_binaries::{EtcdInstallation, EtcdMinorVersion, find};
 use xtask::etcd;
 
 pub(super) struct Programs {
-    pub(super) binaries: Binaries,
+    pub(super) binaries: EtcdInstallation,
     pub(super) etcdutl: PathBuf,
     pub(super) lifeboat: PathBuf,
 }
@@ -15,7 +15,7 @@ pub(super) struct Programs {
 /// Provides etcd, and builds a release binary unless `program` is given.
 pub(super) fn provide(program: Option<&Path>) -> Result<Programs> {
     let missing = etcd::provide();
-    let Some(binaries) = find(Version(3, 6)) else {
+    let Some(binaries) = find(EtcdMinorVersion(3, 6)) else {
         bail!("{}", missing.join("\n"));
     };
     Ok(Programs {

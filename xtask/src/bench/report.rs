@@ -20,7 +20,7 @@ pub(super) struct Report {
     pub(super) keys: u64,
     pub(super) runs: usize,
     /// Puts while there is no backup.
-    pub(super) idle_puts: Puts,
+    pub(super) idle_puts: PutLatencies,
     /// The first entry is the baseline.
     pub(super) programs: Vec<Measured>,
 }
@@ -34,12 +34,12 @@ pub(super) struct Measured {
     pub(super) cpu_s: f64,
     pub(super) peak_mib: f64,
     pub(super) written_mib: f64,
-    pub(super) puts: Puts,
+    pub(super) puts: PutLatencies,
 }
 
 /// How long puts took.
 #[derive(Clone, Copy, Serialize)]
-pub(super) struct Puts {
+pub(super) struct PutLatencies {
     pub(super) number: usize,
     pub(super) p50_ms: f64,
     pub(super) p99_ms: f64,
@@ -47,14 +47,14 @@ pub(super) struct Puts {
     pub(super) worst_ms: f64,
 }
 
-impl Puts {
+impl PutLatencies {
     pub(super) fn of(mut took: Vec<Duration>) -> Self {
         took.sort_unstable();
         let at = |part: f64| {
             let index = (took.len().saturating_sub(1)) as f64 * part;
             took.get(index as usize).map_or(0.0, Duration::as_secs_f64) * 1000.0
         };
-        Puts {
+        PutLatencies {
             number: took.len(),
             p50_ms: at(0.5),
             p99_ms: at(0.99),
@@ -65,7 +65,7 @@ impl Puts {
 }
 
 impl Measured {
-    pub(super) fn of(name: &str, median: Cost, puts: Puts) -> Self {
+    pub(super) fn of(name: &str, median: Cost, puts: PutLatencies) -> Self {
         Measured {
             name: name.into(),
             wall_s: median.wall_s,

@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Instant;
-use test_support::etcd_server::Prepared;
+use test_support::etcd_server::PreparedMember;
 use xtask::command::{run as run_command, target_dir};
 
 pub(super) fn run(size_mib: u64, keys: u64, runs: usize, program: Option<&Path>) -> Result<()> {
@@ -48,14 +48,14 @@ pub(super) fn run(size_mib: u64, keys: u64, runs: usize, program: Option<&Path>)
         if place != scratch.path().join("here") {
             continue;
         }
-        let member = Prepared::new(&binaries);
+        let member = PreparedMember::new(&binaries);
         let start = Instant::now();
         run_command(
             restore(&lifeboat, &backup, &member.data_dir())
                 .args(member.flags())
                 .args(["--output", "json"]),
         )?;
-        for member in Prepared::start(vec![member]) {
+        for member in PreparedMember::start(vec![member]) {
             member.etcdctl_ok(&["get", "a"]);
         }
         println!(

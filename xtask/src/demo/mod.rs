@@ -6,9 +6,9 @@ mod transcript;
 use anyhow::{Context, Result, bail, ensure};
 use node::{Node, Stop};
 use std::path::{Path, PathBuf};
-use test_support::etcd_binaries::Binaries;
-use test_support::etcd_client::Change;
-use test_support::etcd_server::{Prepared, Server};
+use test_support::etcd_binaries::EtcdInstallation;
+use test_support::etcd_client::TxnOperation;
+use test_support::etcd_server::{PreparedMember, TestEtcd};
 use transcript::Transcript;
 use xtask::command::{cargo, run as run_command, target_dir};
 use xtask::etcd;
@@ -43,16 +43,17 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     Ok(())
 }
 
-fn tell_story(binaries: &Binaries, transcript: &Transcript, stop: &Stop) -> Result<()> {
+fn tell_story(binaries: &EtcdInstallation, transcript: &Transcript, stop: &Stop) -> Result<()> {
     // Another build may replace the binary while the demo runs.
     let dir = tempfile::tempdir()?;
     let built = target_dir().join("debug/etcd-lifeboat");
     let program = dir.path().join("etcd-lifeboat");
     std::fs::copy(&built, &program).with_context(|| format!("cannot copy {}", built.display()))?;
 
-    let members = Server::start_cluster(binaries, &Default::default(), 3);
+    let members = TestEtcd::start_cluster(binaries, &Default::default(), 3);
     let client = members.first().context("no etcd member")?.client();
-    let product = |id| Change::Put(format!("/shop/products/{id}").into(), vec![b'x'; 2000], 0);
+    let product =
+        |id| TxnOperation::Put(format!("/shop/products/{id}").into(), vec![b'x'; 2000], 0);
     client.transact((0..100).map(product));
     client.put(KEY.as_bytes(), VALUE.as_bytes());
 
@@ -101,13 +102,13 @@ fn tell_story(binaries: &Binaries, transcript: &Transcript, stop: &Stop) -> Resu
         member.signal("-KILL");
         std::fs::remove_dir_all(member.data_dir())?;
     }
-    let member = Prepared::new(binaries);
+    let member = PreparedMember::new(binaries);
     node.show_with(
         "restore --newest --data-dir restored --backup-dir backups",
         &member.flags(),
     )?;
     std::fs::rename(node.dir().join("restored"), member.data_dir())?;
-    let restored = Prepared::start(vec![member]);
+    let restored = PreparedMember::start(vec![member]);
     let restored = restored.first().context("no etcd member")?;
     let restored = Node::new(1, restored, &program, transcript);
     ensure!(
@@ -132,11 +133,11 @@ fn copy_with_flipped_bit(backup: &Path, copy: &Path) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use test_support::etcd_binaries::require_usual;
+    use test_support::etcd_binaries::require_default;
 
     #[test]
     fn the_demo_recovers_everything_within_80_lines() {
-        let Some(binaries) = require_usual() else {
+        let Some(binaries) = require_default() else {
             return;
         };
         // A test run of the whole workspace has built it already.

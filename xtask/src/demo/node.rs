@@ -8,11 +8,11 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
-use test_support::etcd_server::Server;
+use test_support::etcd_server::TestEtcd;
 
 pub(super) struct Node<'a> {
     name: String,
-    member: &'a Server,
+    member: &'a TestEtcd,
     program: &'a Path,
     transcript: &'a Transcript,
 }
@@ -20,7 +20,7 @@ pub(super) struct Node<'a> {
 impl<'a> Node<'a> {
     pub(super) fn new(
         number: usize,
-        member: &'a Server,
+        member: &'a TestEtcd,
         program: &'a Path,
         transcript: &'a Transcript,
     ) -> Self {

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use test_support::private_network::PrivateNetwork;
-use test_support::requirement::{patience, skip};
+use test_support::requirement::{scaled_timeout, skip};
 use test_support::systemd_machine::SystemdMachine;
 use xtask::command::{root, target_dir};
 use xtask::etcd::debian_site;
@@ -33,7 +33,7 @@ fn here() -> Target {
 }
 
 /// Returns the release binary, or else the debug build.
-fn program() -> Option<Built> {
+fn program() -> Option<ReleaseBinary> {
     let target = here();
     let name = format!("etcd-lifeboat-linux-{}", target.architecture);
     let built = [
@@ -44,7 +44,7 @@ fn program() -> Option<Built> {
     if path.is_none() {
         skip("no program to pack: run `cargo build -p lifeboat`");
     }
-    path.map(|path| Built { target, path })
+    path.map(|path| ReleaseBinary { target, path })
 }
 
 fn has(program: &str) -> bool {
@@ -67,7 +67,7 @@ fn told(output: &Output) -> String {
 }
 
 #[test]
-fn both_packages_have_the_program_its_service_and_its_manual_for_each_architecture() {
+fn packages_contain_the_binary_unit_and_man_pages() {
     let Some(program) = program() else {
         return;
     };
@@ -79,7 +79,7 @@ fn both_packages_have_the_program_its_service_and_its_manual_for_each_architectu
     for target in TARGETS {
         let path = dir.path().join(target.architecture);
         std::fs::write(&path, target.architecture).unwrap();
-        let program = Built { target, path };
+        let program = ReleaseBinary { target, path };
         let packages = pack("1.2.3-rc.4", &program, &texts, LICENSES, dir.path()).unwrap();
         let [deb, rpm] = &packages;
         let bytes = packages.each_ref().map(|path| std::fs::read(path).unwrap());
@@ -173,7 +173,7 @@ impl Debian {
             .arg(machine.root())
             .arg(debian_site().unwrap()));
         machine.write("/etc/hosts", b"127.0.0.1 localhost\n");
-        machine.switch_on();
+        machine.power_on();
         let debian = Debian(machine);
         // The host's disk may be nearly full.
         let start = "/usr/bin/etcd-lifeboat backup-server --min-free 1 $BACKUP_SERVER_FLAGS";
@@ -192,7 +192,7 @@ impl Debian {
     }
 
     fn wait_for(&self, what: &str, script: &str) {
-        let deadline = Instant::now() + patience(Duration::from_secs(180));
+        let deadline = Instant::now() + scaled_timeout(Duration::from_secs(180));
         while !self.0.run(script).status.success() {
             let log = self.0.run("journalctl --no-pager --lines 50");
             assert!(Instant::now() < deadline, "{what}: {}", told(&log));
@@ -212,7 +212,7 @@ impl Debian {
 
 #[test]
 #[ignore = "installs a Debian, which takes minutes"]
-fn on_a_bare_debian_the_packages_make_backups_at_once_and_leave_them_when_they_are_removed() {
+fn packages_take_backups_on_install_and_keep_them_on_removal() {
     let Some(program) = program() else {
         return;
     };
@@ -223,7 +223,7 @@ fn on_a_bare_debian_the_packages_make_backups_at_once_and_leave_them_when_they_a
         .arg("-o")
         .arg(&path)
         .arg(&program.path));
-    let program = Built { path, ..program };
+    let program = ReleaseBinary { path, ..program };
     let texts = texts(std::slice::from_ref(&program)).unwrap();
     let [old_deb, old_rpm] = pack("0.0.9", &program, &texts, LICENSES, out.path()).unwrap();
     make(&[program], LICENSES, out.path()).unwrap();

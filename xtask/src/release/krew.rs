@@ -1,13 +1,13 @@
 //! Generates the krew manifest for the kubectl plugin (sigs.k8s.io/krew: pkg/index/types.go).
 
-use crate::dist::{Built, sha256};
+use crate::dist::{ReleaseBinary, sha256};
 use crate::release::programs::file_name;
 use anyhow::{Context, Result};
 use std::fmt::Write;
 use std::path::Path;
 
 /// Renders the manifest for the archives in `release`, which users download from `url`.
-pub(crate) fn manifest(programs: &[Built], release: &Path, url: &str) -> Result<String> {
+pub(crate) fn manifest(programs: &[ReleaseBinary], release: &Path, url: &str) -> Result<String> {
     let mut text = format!(
         "apiVersion: krew.googlecontainertools.github.com/v1alpha2
 kind: Plugin

@@ -9,8 +9,8 @@ mod signatures;
 
 use crate::bill_of_materials::{cyclonedx, spdx};
 use crate::dependencies::linked;
-use crate::dist::{self, Built, sha256};
-use crate::source::Source;
+use crate::dist::{self, ReleaseBinary, sha256};
+use crate::source::CheckoutInfo;
 use crate::{image, licenses, manual, packages};
 use anyhow::{Context, Result, ensure};
 use signatures::{sign_file, sign_image};
@@ -55,7 +55,7 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: &Args) -> Result<()> {
-    let changes = Source::read()?.changes;
+    let changes = CheckoutInfo::read()?.changes;
     ensure!(
         changes.is_empty() || args.allow_dirty,
         "this checkout has changes that are not committed: commit them, or add --allow-dirty\n{changes}"
@@ -76,9 +76,9 @@ pub(crate) fn run(args: &Args) -> Result<()> {
 }
 
 /// Builds a release from these binaries in an empty directory.
-fn make(programs: &[Built], args: &Args, dir: &Path) -> Result<()> {
+fn make(programs: &[ReleaseBinary], args: &Args, dir: &Path) -> Result<()> {
     let file = |name: &str| dir.join(format!("etcd-lifeboat-{VERSION}{name}"));
-    let source = Source::read()?;
+    let source = CheckoutInfo::read()?;
     let compiler = output(Command::new("rustc").arg("--version"))?;
     let mut notes = format!(
         "etcd-lifeboat {VERSION}, commit {} of {}, built with {compiler}\n",
@@ -136,7 +136,11 @@ fn make(programs: &[Built], args: &Args, dir: &Path) -> Result<()> {
 }
 
 /// Writes each binary's bills of materials and the license texts, and returns the license texts.
-fn write_libraries(programs: &[Built], source: &Source, dir: &Path) -> Result<String> {
+fn write_libraries(
+    programs: &[ReleaseBinary],
+    source: &CheckoutInfo,
+    dir: &Path,
+) -> Result<String> {
     let mut all = BTreeSet::new();
     for built in programs {
         let linked = linked(built.target.triple)?;

@@ -1,13 +1,13 @@
 //! Packs each binary with its man pages, completions and systemd unit into a `.tar.gz`.
 
 use crate::archive::{Archive, gzip};
-use crate::dist::Built;
+use crate::dist::ReleaseBinary;
 use crate::manual;
 use anyhow::Result;
 use std::path::Path;
 use xtask::command::root;
 
-pub(crate) fn make(programs: &[Built], licenses: &str, to: &Path) -> Result<()> {
+pub(crate) fn make(programs: &[ReleaseBinary], licenses: &str, to: &Path) -> Result<()> {
     let mut files = vec![("LICENSES.txt".to_string(), licenses.as_bytes().to_vec())];
     for (name, path) in [
         ("LICENSE", "LICENSE"),
@@ -37,7 +37,7 @@ pub(crate) fn make(programs: &[Built], licenses: &str, to: &Path) -> Result<()> 
 }
 
 /// Returns the name of a binary's archive, without `.tar.gz`.
-pub(crate) fn file_name(built: &Built) -> String {
+pub(crate) fn file_name(built: &ReleaseBinary) -> String {
     let version = env!("CARGO_PKG_VERSION");
     format!(
         "etcd-lifeboat-{version}-linux-{}",

@@ -3,7 +3,7 @@
 use super::*;
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
-use test_support::registry::{Registry, Users};
+use test_support::registry::{RegistryAccess, TestRegistry};
 use test_support::tools::{KREW, OPERATORHUB, REGISTRY, require_tool};
 
 fn unsigned() -> Args {
@@ -19,7 +19,7 @@ fn unsigned() -> Args {
 }
 
 /// Creates wrapper scripts around the debug build, in place of release binaries.
-fn programs(dir: &Path) -> Option<[Built; 2]> {
+fn programs(dir: &Path) -> Option<[ReleaseBinary; 2]> {
     let built = target_dir().join("debug/etcd-lifeboat");
     if !built.exists() {
         test_support::requirement::skip("no program: run `cargo build -p lifeboat`");
@@ -30,7 +30,7 @@ fn programs(dir: &Path) -> Option<[Built; 2]> {
         let path = dir.join(target.architecture);
         std::fs::write(&path, &script).unwrap();
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).unwrap();
-        Built { target, path }
+        ReleaseBinary { target, path }
     }))
 }
 
@@ -44,7 +44,7 @@ fn files(dir: &Path) -> BTreeMap<String, Vec<u8>> {
 }
 
 #[test]
-fn a_release_is_the_same_each_time_and_whoever_downloads_it_can_check_that() {
+fn release_is_reproducible_and_has_valid_checksums() {
     let dir = tempfile::tempdir().unwrap();
     let Some(programs) = programs(dir.path()) else {
         return;
@@ -190,11 +190,11 @@ fn installs_a_release(commands: &str) {
     };
     let [release, files, bin] = ["release", "registry", "bin"].map(place);
     make(&programs, &unsigned(), &release).unwrap();
-    let registry = Registry::start(
+    let registry = TestRegistry::start(
         Command::new(registry),
         "127.0.0.1",
         &files,
-        Users::WithPassword,
+        RegistryAccess::WithPassword,
     );
     let commands = commands
         .replace("target/release-0.1.0", &release.display().to_string())
@@ -266,11 +266,11 @@ fn a_release_is_verified_and_copied_to_a_registry_as_the_pages_say() {
     };
     make(&programs, &signed, &place("release")).unwrap();
 
-    let registry = Registry::start(
+    let registry = TestRegistry::start(
         Command::new(registry),
         "127.0.0.1",
         &place("registry"),
-        Users::WithPassword,
+        RegistryAccess::WithPassword,
     );
     let own = format!("{}/tools", registry.address);
     let offline = commands("how-to/air-gapped.md", &["", "signed"]);
@@ -314,7 +314,7 @@ print([message.validation_message for message in validate_full_spdx_document(par
 "#;
 
 #[test]
-fn scanners_can_read_what_is_in_the_program() {
+fn bills_of_materials_are_valid() {
     let libraries = ["-c", "import cyclonedx, jsonschema, spdx_tools"];
     if output(Command::new("python3").args(libraries)).is_err() {
         test_support::requirement::skip(
@@ -323,7 +323,7 @@ fn scanners_can_read_what_is_in_the_program() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
-    let source = Source::read().unwrap();
+    let source = CheckoutInfo::read().unwrap();
     for target in dist::TARGETS {
         let linked = linked(target.triple).unwrap();
         let has = |name: &str| linked.iter().any(|one| one.name == name);
@@ -348,7 +348,7 @@ fn the_licence_of_each_library_is_in_the_release() {
     let target = dist::TARGETS[0];
     let linked = linked(target.triple).unwrap();
     let path = PathBuf::new();
-    let texts = licenses::of(&[Built { target, path }]).unwrap();
+    let texts = licenses::of(&[ReleaseBinary { target, path }]).unwrap();
     for library in linked.iter().filter(|one| one.sha256.is_some()) {
         let name = format!("{} {}", library.name, library.version);
         assert!(texts.contains(&name), "{name}");

@@ -2,17 +2,17 @@
 
 use std::path::Path;
 use std::process::Command;
-use test_support::etcd_binaries::require_usual;
-use test_support::etcd_server::Server;
+use test_support::etcd_binaries::require_default;
+use test_support::etcd_server::TestEtcd;
 use xtask::command::{cargo, output, root, target_dir};
 
 #[test]
 #[ignore = "compiles the program two more times, which takes some minutes"]
-fn cargo_installs_the_whole_and_the_light_program_from_a_clone_and_both_prove_a_backup() {
-    let Some(etcd) = require_usual() else {
+fn cargo_install_works_with_and_without_default_features() {
+    let Some(etcd) = require_default() else {
         return;
     };
-    let server = Server::start(&etcd);
+    let server = TestEtcd::start(&etcd);
     server.client().put(b"/registry/pods/default/one", b"a pod");
     // Use a fixed path, because Cargo caches a checkout for each URL.
     let dir = target_dir().join("tmp/cargo-install");
@@ -38,7 +38,7 @@ fn cargo_installs_the_whole_and_the_light_program_from_a_clone_and_both_prove_a_
     }
 }
 
-fn proves_a_backup(program: &Path, server: &Server) {
+fn proves_a_backup(program: &Path, server: &TestEtcd) {
     let backups = tempfile::tempdir().unwrap();
     let run = |args: &[&str]| {
         let mut command = Command::new(program);

@@ -142,7 +142,7 @@ fn values_reach_printed_commands_only_through_shell_command() {
 }
 
 #[test]
-fn an_interpolated_command_is_told_from_other_text() {
+fn interpolated_commands_are_distinguished_from_prose() {
     for command in [
         "kubectl delete node {name}",
         "Restore it first: kubectl lifeboat restore {} --yes",

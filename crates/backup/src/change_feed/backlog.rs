@@ -5,14 +5,14 @@
 //! A separate task therefore reads the watch without ever waiting for the disk or for a lookup.
 //! Bursts overflow into a temporary file, and the watch is canceled as soon as that is full too.
 
-use change_log::{Mark, WatchedChange};
-use disk::{Disk, scratch_file};
+use change_log::{RevisionMark, WatchedChange};
+use disk::{DiskWatchdog, scratch_file};
 use etcd_client::watch::{Watch, WatchError};
 use etcd_file::mvcc::Revision;
 use jiff::Timestamp;
 use prost::Message;
 use repository::change_log::ChangeLogError;
-use repository::directory::Space;
+use repository::directory::FilesystemSpace;
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io;
@@ -26,14 +26,14 @@ use tokio::task::JoinHandle;
 
 /// etcd sends a lagging watcher this many revisions at once, and reloads the entire remaining
 /// backlog for each batch (`watchBatchMaxRevs` in `server/storage/mvcc/watcher_group.go`).
-pub(super) const MAX_REPLAYED: i64 = 1000;
+pub(super) const MAX_REPLAYED_REVISIONS: i64 = 1000;
 /// Changes move to the temporary file in chunks of at least this size.
 const CHUNK_BYTES: usize = 512 << 10;
 /// If this much is waiting in memory, the disk cannot keep up.
 const MAX_MEMORY_BYTES: usize = 6 << 20;
 const MAX_FILE_BYTES: u64 = 512 << 20;
 /// The temporary file is limited to the free disk space divided by this.
-const PART_OF_FREE: u64 = 4;
+const FREE_SPACE_DIVISOR: u64 = 4;
 const HEARTBEAT: Duration = Duration::from_secs(1);
 /// If this process is paused for longer, the times of pending changes are unknown, and etcd may
 /// already consider the watcher slow.
@@ -41,7 +41,7 @@ const MAX_PAUSE: Duration = Duration::from_secs(3);
 
 /// The encoding of a change in a chunk.
 #[derive(Message)]
-struct Entry {
+struct EncodedChange {
     #[prost(int64, tag = 1)]
     revision: i64,
     #[prost(int64, tag = 2)]
@@ -60,9 +60,9 @@ struct Entry {
     is_live: bool,
 }
 
-impl From<WatchedChange> for Entry {
+impl From<WatchedChange> for EncodedChange {
     fn from(change: WatchedChange) -> Self {
-        Entry {
+        EncodedChange {
             revision: change.revision.main,
             sub: change.revision.sub,
             ends_revision: change.ends_revision,
@@ -75,8 +75,8 @@ impl From<WatchedChange> for Entry {
     }
 }
 
-impl From<Entry> for WatchedChange {
-    fn from(entry: Entry) -> Self {
+impl From<EncodedChange> for WatchedChange {
+    fn from(entry: EncodedChange) -> Self {
         WatchedChange {
             revision: Revision {
                 main: entry.revision,
@@ -85,7 +85,7 @@ impl From<Entry> for WatchedChange {
             ends_revision: entry.ends_revision,
             is_deletion: entry.is_deletion,
             stored: entry.stored,
-            seen: Mark {
+            seen: RevisionMark {
                 revision: entry.seen_revision,
                 at: Timestamp::from_second(entry.seen_at_s).unwrap_or_default(),
             },
@@ -100,7 +100,7 @@ struct Chunk<T> {
     received_at: Instant,
 }
 
-struct Spilled {
+struct SpilledRange {
     file: Arc<File>,
     range: Range<u64>,
     crc32c: u32,
@@ -109,20 +109,20 @@ struct Spilled {
 /// The order of the changes is `spilled`, then the chunk that is being spilled, then `newest`.
 #[derive(Default)]
 struct Queue {
-    spilled: VecDeque<Chunk<Spilled>>,
+    spilled: VecDeque<Chunk<SpilledRange>>,
     is_spilling: bool,
     newest: Option<Chunk<Vec<u8>>>,
     end: Option<ChangeLogError>,
 }
 
 #[derive(Default)]
-struct Shared {
+struct BacklogState {
     queue: Mutex<Queue>,
     readable: Notify,
     spillable: Notify,
 }
 
-impl Shared {
+impl BacklogState {
     fn queue(&self) -> MutexGuard<'_, Queue> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -130,9 +130,9 @@ impl Shared {
 
 /// The changes of a watch, in order. Dropping it cancels the watch.
 pub(super) struct Backlog {
-    shared: Arc<Shared>,
+    shared: Arc<BacklogState>,
     task: JoinHandle<()>,
-    disk: Disk,
+    disk: DiskWatchdog,
     dir: PathBuf,
     current: Chunk<Vec<u8>>,
     read_bytes: usize,
@@ -146,8 +146,13 @@ impl Drop for Backlog {
 
 impl Backlog {
     /// Starts reading the watch. Overflow goes to a temporary file in `dir`.
-    pub(super) fn start(watch: Watch, dir: &Path, disk: &Disk, now: fn() -> Timestamp) -> Self {
-        let shared = Arc::<Shared>::default();
+    pub(super) fn start(
+        watch: Watch,
+        dir: &Path,
+        disk: &DiskWatchdog,
+        now: fn() -> Timestamp,
+    ) -> Self {
+        let shared = Arc::<BacklogState>::default();
         let task = {
             let (shared, dir, disk) = (shared.clone(), dir.to_path_buf(), disk.clone());
             tokio::spawn(async move {
@@ -213,7 +218,7 @@ impl Backlog {
         }
         let content = &self.current.content;
         let mut rest = content.get(self.read_bytes..).unwrap_or_default();
-        let entry = Entry::decode_length_delimited(&mut rest).map_err(io::Error::other);
+        let entry = EncodedChange::decode_length_delimited(&mut rest).map_err(io::Error::other);
         let entry = entry.map_err(ChangeLogError::io("read a temporary file in", &self.dir))?;
         self.read_bytes = content.len() - rest.len();
         Ok(Some(entry.into()))
@@ -229,7 +234,7 @@ impl Backlog {
                 None => return queue.end.take().map_or(Ok(None), Err),
             }
         };
-        let Spilled {
+        let SpilledRange {
             file,
             range,
             crc32c,
@@ -251,7 +256,11 @@ impl Backlog {
 }
 
 /// Queues the changes of the watch, and returns why it has ended.
-async fn receive(mut watch: Watch, shared: &Shared, now: fn() -> Timestamp) -> ChangeLogError {
+async fn receive(
+    mut watch: Watch,
+    shared: &BacklogState,
+    now: fn() -> Timestamp,
+) -> ChangeLogError {
     let mut ran_at = Instant::now();
     loop {
         let response = tokio::time::timeout(HEARTBEAT, watch.next()).await;
@@ -275,13 +284,13 @@ async fn receive(mut watch: Watch, shared: &Shared, now: fn() -> Timestamp) -> C
         let decoded = events.decode(now(), &mut |change| {
             lag = change.seen.revision - change.revision.main;
             // Encoding into a `Vec` cannot fail.
-            let _ = Entry::from(change).encode_length_delimited(&mut chunk.content);
+            let _ = EncodedChange::from(change).encode_length_delimited(&mut chunk.content);
         });
         if let Err(error) = decoded {
             return WatchError::from(error).into();
         }
         // This happens when the member has installed a Raft snapshot.
-        if lag >= MAX_REPLAYED {
+        if lag >= MAX_REPLAYED_REVISIONS {
             return ChangeLogError::FellBehind;
         }
         if chunk.content.len() >= CHUNK_BYTES {
@@ -292,7 +301,7 @@ async fn receive(mut watch: Watch, shared: &Shared, now: fn() -> Timestamp) -> C
 }
 
 /// Moves full chunks to a temporary file, and returns why it cannot continue.
-async fn spill(shared: &Shared, dir: &Path, disk: &Disk) -> ChangeLogError {
+async fn spill(shared: &BacklogState, dir: &Path, disk: &DiskWatchdog) -> ChangeLogError {
     loop {
         shared.spillable.notified().await;
         let (chunk, last) = {
@@ -328,19 +337,21 @@ fn append(
     dir: &Path,
     last: Option<(Arc<File>, u64)>,
     bytes: &[u8],
-) -> Result<Spilled, ChangeLogError> {
+) -> Result<SpilledRange, ChangeLogError> {
     let failed = || ChangeLogError::io("write a temporary file in", dir);
     let (file, start) = match last {
         Some(last) => last,
         None => (scratch_file::create_file(dir).map_err(failed())?.into(), 0),
     };
     let range = start..start + bytes.len() as u64;
-    let space = Space::at(dir).map_err(io::Error::other).map_err(failed())?;
-    if range.end > MAX_FILE_BYTES.min(space.free_bytes / PART_OF_FREE) {
+    let space = FilesystemSpace::measure(dir)
+        .map_err(io::Error::other)
+        .map_err(failed())?;
+    if range.end > MAX_FILE_BYTES.min(space.free_bytes / FREE_SPACE_DIVISOR) {
         return Err(ChangeLogError::FellBehind);
     }
     file.write_all_at(bytes, start).map_err(failed())?;
-    Ok(Spilled {
+    Ok(SpilledRange {
         file,
         range,
         crc32c: crc32c::crc32c(bytes),

@@ -5,32 +5,32 @@
 //! displace the earlier ones sooner than scheduled.
 
 use super::settings::FollowSettings;
-use crate::error::RunError;
-use crate::source::Source;
-use crate::source::defragmentation::Defragmentation;
+use crate::error::BackupRunError;
+use crate::source::SnapshotProvider;
+use crate::source::defragmentation::DefragmentationDetector;
 use crate::source::stream::StreamSource;
 use crate::space_guard::SpaceGuard;
-use change_log::Start;
+use change_log::IngestStart;
 use disk::progress::SharedMonitor;
-use disk::regular_file::LocalFile;
-use disk::{Disk, durable_file};
+use disk::regular_file::RegularFile;
+use disk::{DiskWatchdog, durable_file};
 use etcd_client::MemberClient;
 use repository::change_log::ChangeLog;
 use repository::change_log::ChangeLogError;
-use repository::change_log::append::End;
-use repository::change_log::writer::NEW;
-use repository::change_log::{Reading, Taken, Writer};
+use repository::change_log::append::LogEnd;
+use repository::change_log::writer::TEMP_PREFIX;
+use repository::change_log::{ChangeLogWriter, IngestSummary, SnapshotOrigin};
 use repository::directory::Repository;
 use std::io;
 use std::path::PathBuf;
 
-impl From<RunError> for ChangeLogError {
-    fn from(error: RunError) -> Self {
+impl From<BackupRunError> for ChangeLogError {
+    fn from(error: BackupRunError) -> Self {
         match error {
-            RunError::Stopped => ChangeLogError::Stopped,
-            RunError::DiskHangs(hangs) => ChangeLogError::DiskHangs(hangs),
+            BackupRunError::Stopped => ChangeLogError::Stopped,
+            BackupRunError::DiskHangs(hangs) => ChangeLogError::DiskHangs(hangs),
             error => ChangeLogError::Snapshot {
-                is_too_slow: matches!(error, RunError::TooSlow { .. }),
+                is_too_slow: matches!(error, BackupRunError::TooSlow { .. }),
                 cause: Box::new(error),
             },
         }
@@ -38,18 +38,18 @@ impl From<RunError> for ChangeLogError {
 }
 
 /// The state of the log after it has read a snapshot.
-pub(super) struct CaughtUp {
-    pub(super) taken: Taken,
+pub(super) struct CatchUpOutcome {
+    pub(super) taken: IngestSummary,
     /// The revision of the snapshot.
     pub(super) revision: i64,
-    pub(super) next: Start,
-    pub(super) end: End,
+    pub(super) next: IngestStart,
+    pub(super) end: LogEnd,
 }
 
 /// Removes a file when it is dropped. After a crash, the log's next writer removes it.
-struct Temporary(PathBuf);
+struct TempFileGuard(PathBuf);
 
-impl Drop for Temporary {
+impl Drop for TempFileGuard {
     fn drop(&mut self) {
         let path = std::mem::take(&mut self.0);
         // The disk may hang, and this runs on the thread that handles signals.
@@ -58,24 +58,24 @@ impl Drop for Temporary {
 }
 
 /// A pending snapshot download that has passed the free space check.
-pub(super) struct Download {
-    defragmentation: Defragmentation,
+pub(super) struct CatchUpSnapshot {
+    defragmentation: DefragmentationDetector,
     space: SpaceGuard,
     db_bytes: u64,
-    disk: Disk,
+    disk: DiskWatchdog,
 }
 
-impl Download {
+impl CatchUpSnapshot {
     /// Runs the checks that could otherwise force the snapshot request to be canceled.
     pub(super) async fn prepare(
         repository: &Repository,
         settings: &FollowSettings,
         db_bytes: u64,
-        disk: &Disk,
+        disk: &DiskWatchdog,
     ) -> Result<Self, ChangeLogError> {
-        let defragmentation = Defragmentation::of(settings.data_dir.as_deref());
+        let defragmentation = DefragmentationDetector::new(settings.data_dir.as_deref());
         if defragmentation.is_running().await {
-            return Err(RunError::Defragmentation.into());
+            return Err(BackupRunError::Defragmentation.into());
         }
         let (repository, reserve_bytes) = (repository.clone(), settings.reserve_bytes);
         let check = move || {
@@ -85,7 +85,7 @@ impl Download {
             };
             space.check_for(db_bytes).map(|()| space)
         };
-        Ok(Download {
+        Ok(CatchUpSnapshot {
             defragmentation,
             space: disk.run("checking free space", check).await??,
             db_bytes,
@@ -98,34 +98,34 @@ impl Download {
         self,
         member: &MemberClient,
         log: &ChangeLog,
-        reading: Reading,
-        lock: impl FnOnce(&SharedMonitor) -> Result<Writer, ChangeLogError> + Send + 'static,
+        reading: SnapshotOrigin,
+        lock: impl FnOnce(&SharedMonitor) -> Result<ChangeLogWriter, ChangeLogError> + Send + 'static,
         monitor: &SharedMonitor,
-    ) -> Result<CaughtUp, ChangeLogError> {
+    ) -> Result<CatchUpOutcome, ChangeLogError> {
         let source = StreamSource {
             member,
             expected_bytes: self.db_bytes,
             defragmentation: &self.defragmentation,
         };
-        let name = format!("{NEW}snapshot-{}", reading.at.as_nanosecond());
-        let temporary = Temporary(log.dir().join(name));
+        let name = format!("{TEMP_PREFIX}snapshot-{}", reading.at.as_nanosecond());
+        let temporary = TempFileGuard(log.dir().join(name));
         let (path, disk) = (temporary.0.clone(), &self.disk);
         source.take(disk, &path, None, &self.space, monitor).await?;
         let read = move |monitor: &SharedMonitor| {
-            let file = LocalFile::open(&path).map_err(io::Error::other);
+            let file = RegularFile::open(&path).map_err(io::Error::other);
             let file = file.map_err(ChangeLogError::io("read", &path))?;
             // Locking unlinks the open file, along with any leftovers from a crash.
             let writer = lock(monitor)?;
             let staged = writer.stage(&file, &reading)?;
             let (revision, next) = staged.next.ok_or(ChangeLogError::MemberBehind)?;
-            Ok(CaughtUp {
+            Ok(CatchUpOutcome {
                 taken: writer.publish(staged)?,
                 revision,
                 next,
                 end: writer.end()?,
             })
         };
-        disk.run_watched("writing the change log", monitor, read)
+        disk.run_with_progress("writing the change log", monitor, read)
             .await?
     }
 }

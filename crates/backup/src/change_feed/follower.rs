@@ -3,28 +3,30 @@
 //! Invariant: a change enters the log only if it directly follows the log's last change in the same
 //! history. There are two ways to establish that for a new watch:
 //!
-//! - [`Connected::replay`] starts the watch at the log's last revision, and requires etcd to
+//! - [`FollowerConnection::replay`] starts the watch at the log's last revision, and requires etcd to
 //!   deliver the same record again. This is limited to short interruptions, because etcd blocks
 //!   writes while it loads a watcher's backlog.
-//! - [`Connected::catch_up`] starts the watch at the current revision, then compares a complete
+//! - [`FollowerConnection::catch_up`] starts the watch at the current revision, then compares a complete
 //!   snapshot with the log. The watch buffers changes meanwhile, so nothing has to be replayed.
 //!
 //! However a follower ends, the log stays valid and one of the two methods can continue it.
 
-use super::backlog::{Backlog, MAX_REPLAYED};
+use super::backlog::{Backlog, MAX_REPLAYED_REVISIONS};
 use super::settings::FollowSettings;
-use crate::change_feed::catch_up::Download;
-use change_log::{Continuity, LastRecord, Progress, Start, WatchBatch, WatchedChange};
-use disk::Disk;
-use disk::progress::{SharedMonitor, Silent};
+use crate::change_feed::catch_up::CatchUpSnapshot;
+use change_log::{
+    ContinuityCheck, IngestStart, LastRecord, RaftProgress, WatchBatch, WatchedChange,
+};
+use disk::DiskWatchdog;
+use disk::progress::{NoopMonitor, SharedMonitor};
 use etcd_client::watch::WatchError;
-use etcd_client::{MemberClient, MemberError, Status};
+use etcd_client::{MemberClient, MemberError, MemberStatus};
 use jiff::Timestamp;
 use repository::change_log::ChangeLog;
 use repository::change_log::ChangeLogError;
 use repository::change_log::ChangeLogEvent;
-use repository::change_log::append::End;
-use repository::change_log::{Reading, Taken, Writer};
+use repository::change_log::append::LogEnd;
+use repository::change_log::{ChangeLogWriter, IngestSummary, SnapshotOrigin};
 use repository::directory::Repository;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -39,32 +41,33 @@ const MAX_LAG: Duration = Duration::from_secs(120);
 /// five-minute window has failures for five minutes, so failures must be further apart than that.
 const LEASE_LOOKUP_PAUSE: Duration = Duration::from_secs(7 * 60);
 /// How long closing waits for the member to receive the cancellation of the watch.
-const CANCEL_WITHIN: Duration = Duration::from_millis(500);
+const CANCEL_TIMEOUT: Duration = Duration::from_millis(500);
 /// A backup run holds the lock briefly when it removes old segments to free space.
 const LOCK_ATTEMPTS: u32 = 50;
-const LOCK_RETRY: Duration = Duration::from_millis(100);
+const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A connection to the member whose changes are logged.
-pub struct Connected {
+pub struct FollowerConnection {
     log: ChangeLog,
     settings: FollowSettings,
     member: MemberClient,
-    status: Status,
-    tail: Option<(Start, LastRecord)>,
+    status: MemberStatus,
+    tail: Option<(IngestStart, LastRecord)>,
     now: fn() -> Timestamp,
-    disk: Disk,
+    disk: DiskWatchdog,
 }
 
-impl Connected {
+impl FollowerConnection {
     /// Reads the end of the log and connects to the member, which must not be a learner.
     pub async fn new(
         log: ChangeLog,
         settings: FollowSettings,
         now: fn() -> Timestamp,
-        disk: &Disk,
+        disk: &DiskWatchdog,
     ) -> Result<Self, ChangeLogError> {
         let (own, reserve_bytes) = (log.clone(), settings.reserve_bytes);
-        let read = move || lock(&own, reserve_bytes, now(), Arc::new(Silent))?.tail();
+        let read =
+            move || lock_writer(&own, reserve_bytes, now(), Arc::new(NoopMonitor))?.resume_point();
         let tail = disk.run("reading the change log", read).await??;
         let member = MemberClient::connect(&settings.connection).await?;
         let status = member.status().await?;
@@ -72,7 +75,7 @@ impl Connected {
         if status.learner {
             return Err(ChangeLogError::Learner(status.member_id));
         }
-        Ok(Connected {
+        Ok(FollowerConnection {
             log,
             settings,
             member,
@@ -90,12 +93,12 @@ impl Connected {
         let tail = tail.filter(|(start, _)| start.life.cluster_id == self.status.cluster_id);
         let (start, last) = tail.ok_or(ChangeLogError::NeedsSnapshot)?;
         let missed = self.status.revision.saturating_sub(last.revision);
-        let is_partial = start.after.complete() < last.revision;
-        if is_partial || missed < 0 || missed.saturating_add(last.sub) >= MAX_REPLAYED {
+        let is_partial = start.after.last_complete_revision() < last.revision;
+        if is_partial || missed < 0 || missed.saturating_add(last.sub) >= MAX_REPLAYED_REVISIONS {
             return Err(ChangeLogError::NeedsSnapshot);
         }
         let backlog = self.watch(Some(last.revision)).await?;
-        let continuity = Continuity::replaying(last, start.after);
+        let continuity = ContinuityCheck::replaying(last, start.after);
         let end = Some((start.life, start.after));
         Ok(self.into_follower(backlog, continuity, start, end))
     }
@@ -105,23 +108,27 @@ impl Connected {
         mut self,
         repository: &Repository,
         monitor: &SharedMonitor,
-    ) -> Result<(Follower, Taken), ChangeLogError> {
+    ) -> Result<(Follower, IngestSummary), ChangeLogError> {
         let (db_bytes, disk) = (self.status.db_bytes, self.disk.clone());
-        let download = Download::prepare(repository, &self.settings, db_bytes, &disk).await?;
+        let download =
+            CatchUpSnapshot::prepare(repository, &self.settings, db_bytes, &disk).await?;
         let backlog = self.watch(None).await?;
         self.status = self.member.status().await?;
         // Changes that arrive during the snapshot are processed late, but have exact times.
-        let live_after = self.member.agreed_revision_given(&self.status).await?;
+        let live_after = self
+            .member
+            .linearizable_revision_if_leader_known(&self.status)
+            .await?;
         let (log, reserve_bytes, now) = (self.log.clone(), self.settings.reserve_bytes, self.now);
         let writer =
-            move |monitor: &SharedMonitor| lock(&log, reserve_bytes, now(), monitor.clone());
-        let reading = Reading {
+            move |monitor: &SharedMonitor| lock_writer(&log, reserve_bytes, now(), monitor.clone());
+        let reading = SnapshotOrigin {
             cluster_id: self.status.cluster_id,
             at: now(),
         };
         let read = download.read(&self.member, &self.log, reading, writer, monitor);
         let read = read.await?;
-        let continuity = Continuity::after_snapshot(read.revision);
+        let continuity = ContinuityCheck::after_snapshot(read.revision);
         let mut follower = self.into_follower(backlog, continuity, read.next, read.end);
         follower.live_after = live_after;
         Ok((follower, read.taken))
@@ -135,9 +142,9 @@ impl Connected {
     fn into_follower(
         self,
         backlog: Backlog,
-        continuity: Continuity,
-        start: Start,
-        end: End,
+        continuity: ContinuityCheck,
+        start: IngestStart,
+        end: LogEnd,
     ) -> Follower {
         Follower {
             connected: self,
@@ -150,21 +157,21 @@ impl Connected {
             has_leader: true,
             failed_lease_lookup: None,
             is_disconnected: false,
-            taken: Taken::default(),
+            taken: IngestSummary::default(),
         }
     }
 }
 
 /// Takes the writer's lock, waiting a few seconds for it if necessary.
-fn lock(
+fn lock_writer(
     log: &ChangeLog,
     reserve_bytes: Option<u64>,
     now: Timestamp,
     monitor: SharedMonitor,
-) -> Result<Writer, ChangeLogError> {
+) -> Result<ChangeLogWriter, ChangeLogError> {
     for _ in 0..LOCK_ATTEMPTS {
         match log.writer(reserve_bytes, now, monitor.clone()) {
-            Err(ChangeLogError::Locked) => std::thread::sleep(LOCK_RETRY),
+            Err(ChangeLogError::Locked) => std::thread::sleep(LOCK_RETRY_INTERVAL),
             writer => return writer,
         }
     }
@@ -174,11 +181,11 @@ fn lock(
 /// A watch that continues the log. After a canceled call, or an error other than a stalled
 /// member ([`ChangeLogError::is_stalled_member`]), only [`Self::close`] may be used.
 pub struct Follower {
-    connected: Connected,
+    connected: FollowerConnection,
     backlog: Backlog,
-    continuity: Continuity,
+    continuity: ContinuityCheck,
     batch: WatchBatch,
-    end: End,
+    end: LogEnd,
     /// Lag counts from here at the earliest, so that a snapshot or a merge does not count as lag.
     resumed_at: Instant,
     /// The cluster's revision when the member last rejoined it. The member may apply changes up to
@@ -190,12 +197,12 @@ pub struct Follower {
     failed_lease_lookup: Option<(Instant, String)>,
     is_disconnected: bool,
     /// The totals written since the last flush.
-    taken: Taken,
+    taken: IngestSummary,
 }
 
 impl Follower {
     /// Sets the key prefixes that future segments omit; see [`ChangeLog::without`].
-    pub fn leave_out(&mut self, left_out: Option<Vec<String>>) {
+    pub fn set_excluded_prefixes(&mut self, left_out: Option<Vec<String>>) {
         self.connected.log.left_out = left_out;
     }
 
@@ -236,7 +243,11 @@ impl Follower {
         let status = status.inspect_err(|error| self.note_failure(error))?;
         self.has_leader = status.leader != 0;
         if !self.has_leader || self.live_after.is_none() {
-            let agreed = self.connected.member.agreed_revision_given(&status).await;
+            let agreed = self
+                .connected
+                .member
+                .linearizable_revision_if_leader_known(&status)
+                .await;
             self.live_after = agreed.inspect_err(|error| self.note_failure(error))?;
         }
         // The client reconnects transparently, so trust the status only while the watch is open.
@@ -254,13 +265,13 @@ impl Follower {
     }
 
     /// Writes the processed changes to disk, and returns the totals since the last call.
-    pub async fn flush(&mut self) -> Result<Taken, ChangeLogError> {
+    pub async fn flush(&mut self) -> Result<IngestSummary, ChangeLogError> {
         self.write().await?;
         Ok(std::mem::take(&mut self.taken))
     }
 
     /// Cancels the watch, and writes the processed changes.
-    pub async fn close(mut self) -> Result<Taken, ChangeLogError> {
+    pub async fn close(mut self) -> Result<IngestSummary, ChangeLogError> {
         self.backlog.cancel();
         // If etcd is lost for good, the backlog has the only copy of these changes.
         while self.is_disconnected
@@ -272,7 +283,7 @@ impl Follower {
             // A round trip delivers the cancellation. If the process exits first, etcd can count
             // the watch as `Unavailable` (gRPC: `mapRecvMsgError` in
             // `transport/handler_server.go`).
-            let _ = tokio::time::timeout(CANCEL_WITHIN, self.connected.member.status()).await;
+            let _ = tokio::time::timeout(CANCEL_TIMEOUT, self.connected.member.status()).await;
         }
         Ok(self.taken)
     }
@@ -367,7 +378,7 @@ impl Follower {
         }
         let empty = WatchBatch::new(self.batch.start());
         let batch = std::mem::replace(&mut self.batch, empty);
-        let Connected {
+        let FollowerConnection {
             log,
             settings,
             status,
@@ -378,11 +389,11 @@ impl Follower {
         let (log, reserve_bytes, now) = (log.clone(), settings.reserve_bytes, now());
         let (end, raft) = (self.end, (status.revision, stored_progress(status)));
         let append = move |monitor: &SharedMonitor| {
-            lock(&log, reserve_bytes, now, monitor.clone())?.append(batch, end, raft)
+            lock_writer(&log, reserve_bytes, now, monitor.clone())?.append(batch, end, raft)
         };
         // Ignore stop signals: finishing this write saves a replay or snapshot at the next start.
-        let monitor: SharedMonitor = Arc::new(Silent);
-        let appended = disk.run_watched("writing the change log", &monitor, append);
+        let monitor: SharedMonitor = Arc::new(NoopMonitor);
+        let appended = disk.run_with_progress("writing the change log", &monitor, append);
         let (taken, next) = appended.await??;
         self.taken.add(&taken);
         self.end = Some((next.life, next.after));
@@ -393,9 +404,9 @@ impl Follower {
 
 /// Returns the Raft state that a snapshot taken with this status would contain. etcd 3.4 does not
 /// store the term in its database, and a later snapshot must not appear to have a lower one.
-fn stored_progress(status: &Status) -> Progress {
+fn stored_progress(status: &MemberStatus) -> RaftProgress {
     let stores_term = !status.version.starts_with("3.4.");
-    Progress {
+    RaftProgress {
         term: if stores_term { status.term } else { 0 },
         index: status.applied_index,
     }

@@ -1,20 +1,20 @@
 //! Defines the settings for following a member's changes.
 
-use crate::settings::RunSettings;
-use etcd_client::Connection;
+use crate::settings::BackupRunSettings;
+use etcd_client::ConnectionConfig;
 use std::path::PathBuf;
 
 #[derive(Debug, Clone, Default)]
 pub struct FollowSettings {
-    pub connection: Connection,
+    pub connection: ConnectionConfig,
     /// The member's data directory, if accessible. Used only to detect defragmentation.
     pub data_dir: Option<PathBuf>,
     /// The disk space to keep free, or `None` for the filesystem's default.
     pub reserve_bytes: Option<u64>,
 }
 
-impl From<RunSettings> for FollowSettings {
-    fn from(settings: RunSettings) -> Self {
+impl From<BackupRunSettings> for FollowSettings {
+    fn from(settings: BackupRunSettings) -> Self {
         FollowSettings {
             connection: settings.connection,
             data_dir: settings.data_dir,

@@ -5,20 +5,20 @@
 //! jump, as after an installation: the preceding period must have grown too.
 
 use jiff::{SignedDuration, Timestamp};
-use policy::metadata::{ForecastRecord, SpaceRecord};
+use policy::metadata::{QuotaForecast, QuotaUsage};
 use policy::quota::thresholds::is_full;
-use repository::logbook::At;
-use repository::logbook::resource_sizes::{Size, Sizes};
+use repository::logbook::Timestamped;
+use repository::logbook::resource_sizes::{ResourceSize, ResourceSizes};
 
 const DAY: SignedDuration = SignedDuration::from_hours(24);
 /// The window lengths in days, each compared with the window before it. They detect a sudden flood
 /// and slow growth with quiet weekends, respectively.
-const SPANS: [i32; 2] = [1, 7];
-const REMEMBERED: SignedDuration = SignedDuration::from_hours(31 * 24);
+const WINDOW_DAYS: [i32; 2] = [1, 7];
+const PEAK_LOOKBACK: SignedDuration = SignedDuration::from_hours(31 * 24);
 /// Sizes are measured by the first backup of each day, whose time varies.
 const SLACK: SignedDuration = SignedDuration::from_hours(8);
 /// Forecasts further ahead than this are too unreliable to report.
-const MAX_DAYS: u64 = 30;
+const MAX_FORECAST_DAYS: u64 = 30;
 const DAY_S: u64 = 24 * 3600;
 
 /// Forecasts when etcd will be full. Returns `None` if it is not growing, is already full, or is
@@ -27,11 +27,11 @@ const DAY_S: u64 = 24 * 3600;
 /// `counted` holds the daily live sizes, oldest first. `bytes` is the current file size.
 #[must_use]
 pub fn forecast(
-    counted: &[At<Sizes>],
+    counted: &[Timestamped<ResourceSizes>],
     bytes: u64,
-    space: &SpaceRecord,
+    space: &QuotaUsage,
     now: Timestamp,
-) -> Option<ForecastRecord> {
+) -> Option<QuotaForecast> {
     let quota = space.quota_bytes?;
     if space.full || bytes < quota / 2 {
         return None;
@@ -41,8 +41,8 @@ pub fn forecast(
     if now.duration_since(newest.at) > DAY * 2 {
         return None;
     }
-    let days = Days { counted, quota };
-    let growths = SPANS.into_iter().filter_map(|span| {
+    let days = DailySizes { counted, quota };
+    let growths = WINDOW_DAYS.into_iter().filter_map(|span| {
         let per_day = days.growth(span, 0)?.min(days.growth(2 * span, span)?);
         Some((per_day, span))
     });
@@ -50,11 +50,11 @@ pub fn forecast(
     let left = quota.saturating_sub(space.defragmented_bytes);
     let seconds = u128::from(left) * u128::from(DAY_S) / u128::from(per_day);
     let seconds = i64::try_from(seconds).ok()?;
-    if seconds > i64::try_from(MAX_DAYS * DAY_S).ok()? {
+    if seconds > i64::try_from(MAX_FORECAST_DAYS * DAY_S).ok()? {
         return None;
     }
-    let (resource, size, bytes_per_day) = days.fastest(span)?;
-    Some(ForecastRecord {
+    let (resource, size, bytes_per_day) = days.fastest_growing_resource(span)?;
+    Some(QuotaForecast {
         full_at: now.checked_add(SignedDuration::from_secs(seconds)).ok()?,
         writer: newest.what.writers.get(&resource).cloned(),
         resource,
@@ -63,14 +63,14 @@ pub fn forecast(
     })
 }
 
-struct Days<'s> {
-    counted: &'s [At<Sizes>],
+struct DailySizes<'s> {
+    counted: &'s [Timestamped<ResourceSizes>],
     quota: u64,
 }
 
-impl Days<'_> {
+impl DailySizes<'_> {
     /// Returns the latest measurement that is at least `days` old.
-    fn ago(&self, days: i32) -> Option<&At<Sizes>> {
+    fn ago(&self, days: i32) -> Option<&Timestamped<ResourceSizes>> {
         let latest = self.counted.last()?.at.checked_sub(DAY * days).ok()?;
         let latest = latest.checked_add(SLACK).ok()?;
         self.counted.iter().rfind(|one| one.at <= latest)
@@ -79,26 +79,30 @@ impl Days<'_> {
     /// Returns the growth above the earlier peak, in bytes per day, from `from` to `to` days ago.
     fn growth(&self, from: i32, to: i32) -> Option<u64> {
         let (from, to) = (self.ago(from)?, self.ago(to)?);
-        let since = to.at.checked_sub(REMEMBERED).ok()?;
+        let since = to.at.checked_sub(PEAK_LOOKBACK).ok()?;
         let earlier = self.counted.iter().rev().filter(|one| one.at < from.at);
         let earlier = earlier.take_while(|one| {
             // A peak that filled the database is not a safe baseline.
-            since <= one.at && !is_full(pages(one.what.total()), self.quota)
+            since <= one.at && !is_full(estimate_disk_bytes(one.what.total()), self.quota)
         });
-        let size = pages(to.what.total());
-        let earlier: Vec<_> = earlier.map(|one| pages(one.what.total())).collect();
+        let size = estimate_disk_bytes(to.what.total());
+        let earlier: Vec<_> = earlier
+            .map(|one| estimate_disk_bytes(one.what.total()))
+            .collect();
         // A single drop from this size is a cleanup, not fluctuation.
         let levels = earlier.chunk_by(|one, next| (*one >= size) == (*next >= size));
         let is_high = |level: &&[u64]| level.first().is_some_and(|one| *one >= size);
         let is_breathing = levels.filter(is_high).count() > 1;
         let known = earlier.iter().copied();
         let known = known.take_while(|one| is_breathing || *one < size);
-        let most = known.chain([pages(from.what.total())]).max()?;
+        let most = known
+            .chain([estimate_disk_bytes(from.what.total())])
+            .max()?;
         per_day(size.saturating_sub(most), from.at, to.at)
     }
 
     /// Returns the resource that grew most in `days`, its size, and its growth in bytes per day.
-    fn fastest(&self, days: i32) -> Option<(String, Size, u64)> {
+    fn fastest_growing_resource(&self, days: i32) -> Option<(String, ResourceSize, u64)> {
         let (from, to) = (self.ago(days)?, self.counted.last()?);
         let grown = to.what.resources.iter().map(|(name, size)| {
             let had = from.what.resources.get(name);
@@ -118,9 +122,9 @@ fn per_day(bytes: u64, from: Timestamp, to: Timestamp) -> Option<u64> {
 }
 
 /// Estimates the size on disk: each record has a fixed overhead, and etcd fills pages to 90%.
-fn pages(size: Size) -> u64 {
-    const OF_A_RECORD: u64 = 70;
-    let records = size.objects.saturating_mul(OF_A_RECORD);
+fn estimate_disk_bytes(size: ResourceSize) -> u64 {
+    const RECORD_OVERHEAD_BYTES: u64 = 70;
+    let records = size.objects.saturating_mul(RECORD_OVERHEAD_BYTES);
     size.bytes.saturating_add(records) / 9 * 10
 }
 
@@ -136,18 +140,18 @@ mod tests {
     }
 
     /// Builds daily measurements that end today, plus a constant 100 MiB of pods.
-    fn counted(mib: &[u64]) -> Vec<At<Sizes>> {
-        let size = |mib: u64| Size {
+    fn daily_sizes(mib: &[u64]) -> Vec<Timestamped<ResourceSizes>> {
+        let size = |mib: u64| ResourceSize {
             objects: mib,
             bytes: mib * MIB,
         };
         let days = (0..mib.len()).rev().zip(mib);
-        let day = |(ago, mib): (usize, &u64)| At {
+        let day = |(ago, mib): (usize, &u64)| Timestamped {
             at: now() - DAY * i32::try_from(ago).unwrap(),
-            what: Sizes {
+            what: ResourceSizes {
                 resources: [(REPORTS.into(), size(*mib)), ("pods".into(), size(100))].into(),
                 writers: [(REPORTS.into(), "kyverno".into())].into(),
-                ..Sizes::default()
+                ..ResourceSizes::default()
             },
         };
         days.map(day).collect()
@@ -156,21 +160,21 @@ mod tests {
     /// Returns the forecast in days for a quota of 2 GiB.
     fn full_in_days(mib: &[u64]) -> Option<i64> {
         let used = mib.last().unwrap() * MIB * 10 / 9;
-        let space = SpaceRecord {
+        let space = QuotaUsage {
             full: false,
             defragmented_bytes: used,
             quota_bytes: Some(2048 * MIB),
             unknown_quotas: 0,
             forecast: None,
         };
-        let forecast = forecast(&counted(mib), used, &space, now())?;
+        let forecast = forecast(&daily_sizes(mib), used, &space, now())?;
         assert_eq!(forecast.resource, REPORTS);
         assert_eq!(forecast.writer.as_deref(), Some("kyverno"));
         Some(forecast.full_at.duration_since(now()).as_hours() / 24)
     }
 
     #[test]
-    fn a_flood_is_foreseen_on_its_second_day_and_slow_growth_in_time() {
+    fn forecasts_floods_and_slow_growth() {
         assert_eq!(full_in_days(&[900, 900, 900, 1200, 1500]), Some(1));
         let slow: Vec<_> = (0..20).map(|day| 1000 + 20 * day).collect();
         assert_eq!(full_in_days(&slow), Some(23));
@@ -180,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn a_database_that_breathes_has_jumped_or_is_new_is_not_full_soon() {
+    fn ignores_fluctuation_jumps_and_short_history() {
         let breathing: Vec<_> = (0..30).map(|day| 1000 + 50 * (day % 7)).collect();
         for last in 15..30 {
             assert_eq!(full_in_days(&breathing[..last]), None, "{last}");
@@ -193,12 +197,12 @@ mod tests {
     }
 
     #[test]
-    fn half_of_the_quota_is_no_reason_to_wake_anybody() {
+    fn no_forecast_below_half_of_quota() {
         assert_eq!(full_in_days(&[300, 500, 700, 900]), None);
     }
 
     #[test]
-    fn who_was_full_before_is_warned_again() {
+    fn forecasts_regrowth_after_full_database() {
         let again = [1000, 1400, 1800, 1840, 700, 900, 1100, 1300];
         assert_eq!(full_in_days(&again), Some(2));
     }

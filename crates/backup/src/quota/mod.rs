@@ -5,34 +5,34 @@
 
 pub mod forecast;
 
-use disk::Disk;
-use etcd_client::{Connection, Peer, Status, local_metrics, peer_metrics};
+use disk::DiskWatchdog;
+use etcd_client::{ConnectionConfig, MemberListEntry, MemberStatus, local_metrics, peer_metrics};
 use forecast::forecast;
-use policy::metadata::Record;
+use policy::metadata::BackupMetadata;
 use repository::logbook::file::Logbook;
 use std::time::Duration;
 use tokio::task::JoinSet;
 
 /// Limits how long an unresponsive member can delay each backup.
-const WITHIN: Duration = Duration::from_secs(3);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 /// etcd recommends at most seven members.
 const MAX_MEMBERS: usize = 100;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Quotas {
+pub(super) struct MemberQuotas {
     /// `u64::MAX` if quotas are disabled.
     smallest_bytes: Option<u64>,
     /// The number of members that did not report a quota.
     unknown: u64,
 }
 
-impl Quotas {
+impl MemberQuotas {
     /// Queries all members. `connection` points to the member whose status is `own`.
-    pub(super) async fn of(
-        connection: Connection,
+    pub(super) async fn query(
+        connection: ConnectionConfig,
         metrics_urls: Vec<String>,
-        own: Status,
-        peers: Vec<Peer>,
+        own: MemberStatus,
+        peers: Vec<MemberListEntry>,
     ) -> Self {
         let mut asked = JoinSet::new();
         let others = peers.into_iter().filter(|peer| peer.id != own.member_id);
@@ -40,22 +40,27 @@ impl Quotas {
         let others = others.filter(|peer| !peer.client_urls.is_empty());
         for peer in others.take(MAX_MEMBERS) {
             let (connection, urls) = (connection.clone(), metrics_urls.clone());
-            asked.spawn(within(
-                async move { of_peer(&peer, &connection, &urls).await },
-            ));
+            asked.spawn(with_timeout(async move {
+                peer_quota(&peer, &connection, &urls).await
+            }));
         }
-        asked.spawn(within(async move {
-            of_own(&own, &connection, &metrics_urls).await
+        asked.spawn(with_timeout(async move {
+            local_quota(&own, &connection, &metrics_urls).await
         }));
         let all = asked.join_all().await;
-        Quotas {
+        MemberQuotas {
             smallest_bytes: all.iter().flatten().min().copied(),
             unknown: all.iter().filter(|quota| quota.is_none()).count() as u64,
         }
     }
 
     /// Adds the quotas and the forecast to the backup's metadata.
-    pub(super) async fn note(self, record: &mut Record, disk: &Disk, logbook: Logbook) {
+    pub(super) async fn add_to_metadata(
+        self,
+        record: &mut BackupMetadata,
+        disk: &DiskWatchdog,
+        logbook: Logbook,
+    ) {
         let (bytes, now) = (record.snapshot.size_bytes, record.finished_at);
         let Some(space) = &mut record.space else {
             return;
@@ -69,13 +74,20 @@ impl Quotas {
     }
 }
 
-async fn within(asking: impl Future<Output = Option<u64>>) -> Option<u64> {
-    tokio::time::timeout(WITHIN, asking).await.ok().flatten()
+async fn with_timeout(asking: impl Future<Output = Option<u64>>) -> Option<u64> {
+    tokio::time::timeout(QUERY_TIMEOUT, asking)
+        .await
+        .ok()
+        .flatten()
 }
 
-async fn of_peer(peer: &Peer, own: &Connection, metrics_urls: &[String]) -> Option<u64> {
+async fn peer_quota(
+    peer: &MemberListEntry,
+    own: &ConnectionConfig,
+    metrics_urls: &[String],
+) -> Option<u64> {
     for url in &peer.client_urls {
-        let connection = Connection {
+        let connection = ConnectionConfig {
             endpoint: url.clone(),
             ..own.clone()
         };
@@ -88,7 +100,11 @@ async fn of_peer(peer: &Peer, own: &Connection, metrics_urls: &[String]) -> Opti
 }
 
 /// Returns the local member's quota. Before 3.6, etcd reports it only in its metrics.
-async fn of_own(status: &Status, connection: &Connection, metrics_urls: &[String]) -> Option<u64> {
+async fn local_quota(
+    status: &MemberStatus,
+    connection: &ConnectionConfig,
+    metrics_urls: &[String],
+) -> Option<u64> {
     match status.quota_bytes {
         None => local_metrics(connection, metrics_urls).await.quota_bytes,
         quota => quota,

@@ -1,30 +1,30 @@
 //! Detects whether the member is defragmenting. During defragmentation it answers almost no
 //! requests, and at the end it blocks until all snapshot streams are closed.
 
-use disk::Disk;
+use disk::DiskWatchdog;
 use restore::data_dir_lock::DB_FILE;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// The file name prefix of the new database, which etcd writes next to the old one.
-const NEW_DB: &str = "db.tmp.";
+const TEMP_DB_PREFIX: &str = "db.tmp.";
 /// etcd writes to the new database continuously, so a file idle for this long is from a crash.
-const LEFT_AFTER: Duration = Duration::from_secs(30);
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const STALE_AFTER: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-pub(crate) struct Defragmentation {
+pub(crate) struct DefragmentationDetector {
     /// The directory of the database. If it is unknown, defragmentation is never detected.
     dir: Option<PathBuf>,
     /// The watchdog for etcd's disk. Reporting a hang there is left to the member.
-    disk: Disk,
+    disk: DiskWatchdog,
 }
 
-impl Defragmentation {
-    pub(crate) fn of(data_dir: Option<&Path>) -> Self {
+impl DefragmentationDetector {
+    pub(crate) fn new(data_dir: Option<&Path>) -> Self {
         let db = data_dir.map(|dir| dir.join(DB_FILE));
-        Defragmentation {
+        DefragmentationDetector {
             dir: db.and_then(|db| db.parent().map(PathBuf::from)),
-            disk: Disk::default(),
+            disk: DiskWatchdog::default(),
         }
     }
 
@@ -39,9 +39,9 @@ impl Defragmentation {
         looked.await.unwrap_or(false)
     }
 
-    pub(crate) async fn begins(&self) {
+    pub(crate) async fn wait_for_start(&self) {
         while !self.is_running().await {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -55,9 +55,9 @@ fn is_running_in(dir: &Path) -> bool {
         let is_new_db = entry
             .file_name()
             .as_encoded_bytes()
-            .starts_with(NEW_DB.as_bytes());
+            .starts_with(TEMP_DB_PREFIX.as_bytes());
         let written = || entry.metadata().and_then(|metadata| metadata.modified());
-        is_new_db && written().is_ok_and(|at| at.elapsed().is_ok_and(|age| age < LEFT_AFTER))
+        is_new_db && written().is_ok_and(|at| at.elapsed().is_ok_and(|age| age < STALE_AFTER))
     })
 }
 
@@ -67,14 +67,14 @@ mod tests {
     use std::time::SystemTime;
 
     #[test]
-    fn a_file_that_a_crash_left_does_not_hold_up_backups() {
+    fn ignores_stale_temp_database() {
         let dir = tempfile::tempdir().unwrap();
         assert!(!is_running_in(&dir.path().join("missing")));
         let file = std::fs::File::create(dir.path().join("db.tmp.1234")).unwrap();
         assert!(is_running_in(dir.path()));
         let now = SystemTime::now();
         // A future time means that the clock was wrong when etcd wrote the file.
-        for left in [now - LEFT_AFTER, now + LEFT_AFTER] {
+        for left in [now - STALE_AFTER, now + STALE_AFTER] {
             file.set_modified(left).unwrap();
             assert!(!is_running_in(dir.path()));
         }

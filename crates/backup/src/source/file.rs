@@ -14,22 +14,22 @@
 //! A reflink of the live file would be worse. It makes etcd's writes copy-on-write: one 9 GiB
 //! backup took its file from 3 extents to 2,287. Cloning also blocks writes for 20 µs per extent.
 
-use super::super::error::RunError;
+use super::super::error::BackupRunError;
 use super::super::snapshot_writer::SnapshotWriter;
 use super::super::space_guard::SpaceGuard;
-use super::defragmentation::Defragmentation;
-use super::{Source, Taken, allowed};
-use crate::base_snapshot::Base;
-use disk::Disk;
-use disk::progress::{Monitor, SharedMonitor};
-use disk::regular_file::LocalFile;
+use super::defragmentation::DefragmentationDetector;
+use super::{CapturedSnapshot, SnapshotProvider, stream_time_limit};
+use crate::base_snapshot::BaseSnapshot;
+use disk::DiskWatchdog;
+use disk::progress::{ProgressMonitor, SharedMonitor};
+use disk::regular_file::RegularFile;
 use etcd_client::channel::WINDOW_BYTES;
 use etcd_client::{MemberClient, SnapshotStream};
 use etcd_file::ReadAt;
-use etcd_file::bolt::Bolt;
-use etcd_file::new_cluster::Facts;
+use etcd_file::bolt::BoltFile;
+use etcd_file::new_cluster::DatabaseInfo;
 use policy::metadata::{Level, SnapshotSource};
-use restore::database_facts::read_facts;
+use restore::database_facts::read_database_info;
 use ring::digest::{Context, SHA256};
 use std::io;
 use std::ops::ControlFlow;
@@ -42,12 +42,12 @@ use text::hex::hex;
 use tonic::codegen::Bytes;
 
 /// Enough for both meta pages at the largest page size.
-const METAS_BYTES: usize = 128 << 10;
+const META_PAGES_BYTES: usize = 128 << 10;
 /// More than flow control lets a member send ahead. Receiving more than this shows that the
 /// transaction was still open.
-const SENT_AHEAD_BYTES: u64 = 2 * WINDOW_BYTES as u64;
+const MAX_IN_FLIGHT_BYTES: u64 = 2 * WINDOW_BYTES as u64;
 /// The stream of a smaller database could end before the file is read.
-pub(crate) const SMALLEST_DB_BYTES: u64 = 2 * SENT_AHEAD_BYTES;
+pub(crate) const MIN_DB_BYTES: u64 = 2 * MAX_IN_FLIGHT_BYTES;
 /// Reads are kept short, because on some filesystems they block etcd's writes.
 const READ_BYTES: usize = 256 << 10;
 
@@ -58,73 +58,76 @@ pub(crate) struct FileSource<'m> {
     pub(crate) member_id: u64,
     pub(crate) db_bytes: u64,
     /// Aborts the copy, because defragmentation would block on the transaction.
-    pub(crate) defragmentation: &'m Defragmentation,
+    pub(crate) defragmentation: &'m DefragmentationDetector,
 }
 
-impl Source for FileSource<'_> {
+impl SnapshotProvider for FileSource<'_> {
     const KIND: SnapshotSource = SnapshotSource::File;
 
     async fn take(
         &self,
-        disk: &Disk,
+        disk: &DiskWatchdog,
         path: &Path,
-        base: Option<Arc<Base>>,
+        base: Option<Arc<BaseSnapshot>>,
         space: &SpaceGuard,
         monitor: &SharedMonitor,
-    ) -> Result<Taken, RunError> {
+    ) -> Result<CapturedSnapshot, BackupRunError> {
         let began = Instant::now();
         let (transaction, database) = self.begin(disk).await?;
-        let ended = Ended::of(monitor);
+        let ended = CancelableMonitor::new(monitor);
         let watched: SharedMonitor = ended.clone();
         let (db, path, space) = (self.db.clone(), path.to_path_buf(), space.clone());
         let db_bytes = self.db_bytes;
         let mut copying =
             pin!(
-                disk.run_watched("copying the database", &watched, move |monitor| {
+                disk.run_with_progress("copying the database", &watched, move |monitor| {
                     let writer = SnapshotWriter::create(&path, db_bytes, base, space)?;
                     database.copy(&db, writer, began, &**monitor)
                 })
             );
         let taken = tokio::select! {
             taken = &mut copying => taken??,
-            () = self.defragmentation.begins() => {
+            () = self.defragmentation.wait_for_start() => {
                 // Release the member first, in case the disk hangs.
                 drop(transaction);
                 ended.is_ended.store(true, Ordering::Relaxed);
                 let _ = copying.await;
-                return Err(RunError::Defragmentation);
+                return Err(BackupRunError::Defragmentation);
             }
         };
-        transaction.was_open().await?;
+        transaction.confirm_still_open().await?;
         Ok(taken)
     }
 }
 
 impl FileSource<'_> {
     /// Starts a read transaction on the member, and opens the database as of that transaction.
-    async fn begin(&self, disk: &Disk) -> Result<(Transaction, Database), RunError> {
+    async fn begin(
+        &self,
+        disk: &DiskWatchdog,
+    ) -> Result<(HeldTransaction, TransactionView), BackupRunError> {
         let (transaction, metas) = tokio::select! {
-            begun = Transaction::begin(self.member) => begun?,
-            () = self.defragmentation.begins() => return Err(RunError::Defragmentation),
+            begun = HeldTransaction::begin(self.member) => begun?,
+            () = self.defragmentation.wait_for_start() => return Err(BackupRunError::Defragmentation),
         };
         let db = self.db.clone();
         let opening = move || {
-            let database = Database::open(&db, metas)?;
-            let facts = read_facts(&database, &db).map_err(|error| unusable(&db, error))?;
-            Ok::<_, RunError>((database, facts))
+            let database = TransactionView::open(&db, metas)?;
+            let facts = read_database_info(&database, &db).map_err(|error| unusable(&db, error))?;
+            Ok::<_, BackupRunError>((database, facts))
         };
         let (database, facts) = disk.run("opening the database", opening).await??;
         self.check(&facts).await?;
         Ok((transaction, database))
     }
 
-    fn unusable(&self, problem: String) -> RunError {
+    fn unusable(&self, problem: String) -> BackupRunError {
         unusable(&self.db, problem)
     }
 
     /// Checks that the file is the member's current database. A pod can still see a directory that
     /// was moved after the pod started.
-    async fn check(&self, facts: &Facts) -> Result<(), RunError> {
+    async fn check(&self, facts: &DatabaseInfo) -> Result<(), BackupRunError> {
         let members = facts.membership.as_ref().map(|all| all.members.as_slice());
         let members = members.unwrap_or_default();
         let id = self.member_id;
@@ -150,46 +153,50 @@ impl FileSource<'_> {
 }
 
 /// `problem` becomes a metric label, so it must not contain numbers that vary between runs.
-fn unusable(db: &Path, problem: impl ToString) -> RunError {
-    RunError::UnusableFile {
+fn unusable(db: &Path, problem: impl ToString) -> BackupRunError {
+    BackupRunError::UnusableFile {
         db: db.into(),
         problem: problem.to_string(),
     }
 }
 
 /// A read transaction on the member, held open by a paused snapshot stream.
-struct Transaction {
+struct HeldTransaction {
     stream: SnapshotStream,
     received_bytes: u64,
 }
 
-impl Transaction {
+impl HeldTransaction {
     /// Starts the stream, and also returns its first bytes.
-    async fn begin(member: &MemberClient) -> Result<(Self, Vec<u8>), RunError> {
-        let mut begun = Transaction {
+    async fn begin(member: &MemberClient) -> Result<(Self, Vec<u8>), BackupRunError> {
+        let mut begun = HeldTransaction {
             stream: member.snapshot().await?,
             received_bytes: 0,
         };
         let mut metas = Vec::new();
-        while metas.len() < METAS_BYTES {
+        while metas.len() < META_PAGES_BYTES {
             metas.extend_from_slice(&begun.next().await?);
         }
         Ok((begun, metas))
     }
 
-    async fn next(&mut self) -> Result<Bytes, RunError> {
-        let piece = self.stream.next().await?.ok_or_else(|| RunError::Cut {
-            received_bytes: self.received_bytes,
-            problem: "the stream must stay open until the database file has been copied".into(),
-        })?;
+    async fn next(&mut self) -> Result<Bytes, BackupRunError> {
+        let piece = self
+            .stream
+            .next()
+            .await?
+            .ok_or_else(|| BackupRunError::Cut {
+                received_bytes: self.received_bytes,
+                problem: "the stream must stay open until the database file has been copied".into(),
+            })?;
         self.received_bytes += piece.len() as u64;
         Ok(piece)
     }
 
     /// Confirms that the transaction is still open by reading more than the member could send
     /// ahead.
-    async fn was_open(mut self) -> Result<(), RunError> {
-        while self.received_bytes <= SENT_AHEAD_BYTES {
+    async fn confirm_still_open(mut self) -> Result<(), BackupRunError> {
+        while self.received_bytes <= MAX_IN_FLIGHT_BYTES {
             self.next().await?;
         }
         Ok(())
@@ -197,21 +204,21 @@ impl Transaction {
 }
 
 /// The database file, overlaid with the meta pages of a transaction.
-struct Database {
+struct TransactionView {
     metas: Vec<u8>,
-    file: LocalFile,
+    file: RegularFile,
 }
 
-impl Database {
-    fn open(db: &Path, streamed: Vec<u8>) -> Result<Self, RunError> {
-        let file = LocalFile::open(db).map_err(|error| unusable(db, error))?;
-        let on_disk = Bolt::open(&file).map_err(|error| unusable(db, error))?;
+impl TransactionView {
+    fn open(db: &Path, streamed: Vec<u8>) -> Result<Self, BackupRunError> {
+        let file = RegularFile::open(db).map_err(|error| unusable(db, error))?;
+        let on_disk = BoltFile::open(&file).map_err(|error| unusable(db, error))?;
         let newest = on_disk.meta().txid;
-        let mut database = Database {
+        let mut database = TransactionView {
             metas: streamed,
             file,
         };
-        let wanted = Bolt::open(&database).map_err(|error| unusable(db, error))?;
+        let wanted = BoltFile::open(&database).map_err(|error| unusable(db, error))?;
         let meta = wanted.meta();
         if newest < meta.txid {
             return Err(unusable(
@@ -229,12 +236,12 @@ impl Database {
         db: &Path,
         mut writer: SnapshotWriter,
         began: Instant,
-        monitor: &dyn Monitor,
-    ) -> Result<Taken, RunError> {
-        let bolt = Bolt::open(self).map_err(|error| unusable(db, error.to_string()))?;
+        monitor: &dyn ProgressMonitor,
+    ) -> Result<CapturedSnapshot, BackupRunError> {
+        let bolt = BoltFile::open(self).map_err(|error| unusable(db, error.to_string()))?;
         let data_bytes = bolt.logical_bytes();
         monitor.step("file", data_bytes);
-        let allowed = allowed(data_bytes);
+        let allowed = stream_time_limit(data_bytes);
         let mut digest = Context::new(&SHA256);
         let mut waited_for_disk = Duration::ZERO;
         let mut buffer = vec![0; READ_BYTES];
@@ -250,10 +257,10 @@ impl Database {
             waited_for_disk += writing_since.elapsed();
             at += bytes;
             if monitor.advance(bytes).is_break() {
-                return Err(RunError::Stopped);
+                return Err(BackupRunError::Stopped);
             }
             if began.elapsed() > allowed {
-                return Err(RunError::TooSlow {
+                return Err(BackupRunError::TooSlow {
                     received_bytes: at,
                     took: began.elapsed(),
                     waited_for_disk,
@@ -264,7 +271,7 @@ impl Database {
         writer.write(trailer.as_ref())?;
         digest.update(trailer.as_ref());
         let written = writer.finish()?;
-        Ok(Taken {
+        Ok(CapturedSnapshot {
             data_bytes,
             file_sha256: hex(digest.finish().as_ref()),
             written: Arc::new(written),
@@ -273,7 +280,7 @@ impl Database {
     }
 }
 
-impl ReadAt for Database {
+impl ReadAt for TransactionView {
     fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()> {
         let streamed = usize::try_from(offset).ok();
         let streamed = streamed.and_then(|offset| self.metas.get(offset..));
@@ -290,21 +297,21 @@ impl ReadAt for Database {
 }
 
 /// A monitor that can cancel the copy independently of the run.
-struct Ended {
+struct CancelableMonitor {
     monitor: SharedMonitor,
     is_ended: AtomicBool,
 }
 
-impl Ended {
-    fn of(monitor: &SharedMonitor) -> Arc<Self> {
-        Arc::new(Ended {
+impl CancelableMonitor {
+    fn new(monitor: &SharedMonitor) -> Arc<Self> {
+        Arc::new(CancelableMonitor {
             monitor: monitor.clone(),
             is_ended: AtomicBool::new(false),
         })
     }
 }
 
-impl Monitor for Ended {
+impl ProgressMonitor for CancelableMonitor {
     fn step(&self, name: &'static str, total_bytes: u64) {
         self.monitor.step(name, total_bytes);
     }

@@ -7,11 +7,11 @@ pub(crate) mod defragmentation;
 pub(crate) mod file;
 pub(crate) mod stream;
 
-use super::error::RunError;
-use super::snapshot_writer::Written;
+use super::error::BackupRunError;
+use super::snapshot_writer::WrittenSnapshot;
 use super::space_guard::SpaceGuard;
-use crate::base_snapshot::Base;
-use disk::Disk;
+use crate::base_snapshot::BaseSnapshot;
+use disk::DiskWatchdog;
 use disk::progress::SharedMonitor;
 use policy::metadata::{Level, SnapshotSource};
 use std::path::Path;
@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// A way to get a snapshot of a member.
-pub(crate) trait Source {
+pub(crate) trait SnapshotProvider {
     /// The source's name in the metadata.
     const KIND: SnapshotSource;
 
@@ -27,29 +27,29 @@ pub(crate) trait Source {
     /// filesystem allows. The returned hashes are computed before the data reaches the disk.
     async fn take(
         &self,
-        disk: &Disk,
+        disk: &DiskWatchdog,
         path: &Path,
-        base: Option<Arc<Base>>,
+        base: Option<Arc<BaseSnapshot>>,
         space: &SpaceGuard,
         monitor: &SharedMonitor,
-    ) -> Result<Taken, RunError>;
+    ) -> Result<CapturedSnapshot, BackupRunError>;
 }
 
 /// Returns how long a snapshot stream may stay open. Until it closes, the member cannot reuse
 /// pages, so its database grows.
-fn allowed(db_bytes: u64) -> Duration {
-    const SLOWEST_BYTES_PER_S: u64 = 4 << 20;
+fn stream_time_limit(db_bytes: u64) -> Duration {
+    const MIN_BYTES_PER_S: u64 = 4 << 20;
     const GRACE: Duration = Duration::from_secs(60);
-    GRACE + Duration::from_secs(db_bytes / SLOWEST_BYTES_PER_S)
+    GRACE + Duration::from_secs(db_bytes / MIN_BYTES_PER_S)
 }
 
 /// A snapshot that a source has written to disk.
-pub(crate) struct Taken {
+pub(crate) struct CapturedSnapshot {
     /// The size of the database, excluding the trailer.
     pub(crate) data_bytes: u64,
     /// SHA-256 of the file, in hexadecimal.
     pub(crate) file_sha256: String,
     /// Shared rather than cloned, because the block hashes can take megabytes.
-    pub(crate) written: Arc<Written>,
+    pub(crate) written: Arc<WrittenSnapshot>,
     pub(crate) verified: Vec<Level>,
 }

@@ -9,15 +9,15 @@
 //! One thread hashes and writes, because more would compete with etcd for CPU. Pages are checked
 //! afterward: they do not arrive in tree order, so a streaming check would have to buffer most.
 
-use super::super::error::RunError;
+use super::super::error::BackupRunError;
 use super::super::snapshot_writer::SnapshotWriter;
 use super::super::space_guard::SpaceGuard;
-use super::defragmentation::Defragmentation;
-use super::{Source, Taken, allowed};
-use crate::base_snapshot::Base;
+use super::defragmentation::DefragmentationDetector;
+use super::{CapturedSnapshot, SnapshotProvider, stream_time_limit};
+use crate::base_snapshot::BaseSnapshot;
 use disk::progress::SharedMonitor;
-use disk::watchdog::HANGS_AFTER;
-use disk::{Disk, DiskHangs};
+use disk::watchdog::HANG_TIMEOUT;
+use disk::{DiskHangError, DiskWatchdog};
 use etcd_client::{MemberClient, SnapshotStream};
 use etcd_file::snapshot_file::{TRAILER_BYTES, Trailer};
 use policy::metadata::{Level, SnapshotSource};
@@ -32,10 +32,10 @@ use tonic::codegen::Bytes;
 
 /// Members send 32 or 64 KiB at a time. Waking the writer for each costs more than the write.
 const BATCH_BYTES: usize = 512 << 10;
-const BATCHES_WAITING: usize = 4;
+const MAX_QUEUED_BATCHES: usize = 4;
 const WRITING: &str = "writing the snapshot";
 /// How often to check for a stop request while no data arrives.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long to keep draining after a stop request. The run has 4 s in total to clean up and exit.
 const DRAIN_AFTER_STOP: Duration = Duration::from_secs(2);
 
@@ -44,41 +44,41 @@ pub(crate) struct StreamSource<'m> {
     /// The size of the member's database.
     pub(crate) expected_bytes: u64,
     /// Aborts the stream, because defragmentation would block on it.
-    pub(crate) defragmentation: &'m Defragmentation,
+    pub(crate) defragmentation: &'m DefragmentationDetector,
 }
 
-impl Source for StreamSource<'_> {
+impl SnapshotProvider for StreamSource<'_> {
     const KIND: SnapshotSource = SnapshotSource::Stream;
 
     async fn take(
         &self,
-        disk: &Disk,
+        disk: &DiskWatchdog,
         path: &Path,
-        base: Option<Arc<Base>>,
+        base: Option<Arc<BaseSnapshot>>,
         space: &SpaceGuard,
         monitor: &SharedMonitor,
-    ) -> Result<Taken, RunError> {
+    ) -> Result<CapturedSnapshot, BackupRunError> {
         monitor.step("stream", self.expected_bytes);
-        let (sender, pieces) = mpsc::channel(BATCHES_WAITING);
+        let (sender, pieces) = mpsc::channel(MAX_QUEUED_BATCHES);
         let (path, space) = (path.to_path_buf(), space.clone());
         let expected_bytes = self.expected_bytes;
         // Create the file first: once the stream has started, it must be read to its end.
         let creating = move || SnapshotWriter::create(&path, expected_bytes, base, space);
         let writer = disk.run(WRITING, creating).await??;
         if monitor.advance(0).is_break() {
-            return Err(RunError::Stopped);
+            return Err(BackupRunError::Stopped);
         }
         let writing = disk.start(WRITING, move || write(writer, pieces))?;
         let received = tokio::select! {
             received = receive(self.member, sender, self.expected_bytes, monitor) => received,
             // The member would stall until the stream ends, which is worse than a failed request.
-            () = self.defragmentation.begins() => Err(RunError::Defragmentation),
+            () = self.defragmentation.wait_for_start() => Err(BackupRunError::Defragmentation),
         };
-        if let Err(RunError::DiskHangs(_)) = received {
-            return Err(disk.hangs(&writing, HANGS_AFTER).into());
+        if let Err(BackupRunError::DiskHangs(_)) = received {
+            return Err(disk.mark_hung(&writing, HANG_TIMEOUT).into());
         }
         // Wait even after a failure: the directory must not be removed while the writer uses it.
-        let written = disk.end(writing).await?;
+        let written = disk.join(writing).await?;
         received?;
         written
     }
@@ -90,28 +90,28 @@ async fn receive(
     sender: Sender<Vec<Bytes>>,
     expected_bytes: u64,
     monitor: &SharedMonitor,
-) -> Result<(), RunError> {
+) -> Result<(), BackupRunError> {
     let mut stream = member.snapshot().await?;
-    let mut timing = Timing {
+    let mut timing = StreamTimeBudget {
         start: Instant::now(),
-        allowed: allowed(expected_bytes),
+        allowed: stream_time_limit(expected_bytes),
         waited_for_disk: Duration::ZERO,
     };
     let forwarded = forward(&mut stream, sender, &mut timing, monitor).await;
-    if !matches!(forwarded, Err(RunError::Member(_))) {
+    if !matches!(forwarded, Err(BackupRunError::Member(_))) {
         let _ = tokio::time::timeout(timing.left_for_member(), drain(&mut stream, monitor)).await;
     }
     forwarded
 }
 
 /// The time limit of a stream, and how it was spent.
-struct Timing {
+struct StreamTimeBudget {
     start: Instant,
     allowed: Duration,
     waited_for_disk: Duration,
 }
 
-impl Timing {
+impl StreamTimeBudget {
     /// Returns the remaining time, not counting the time spent waiting for the backup disk.
     fn left_for_member(&self) -> Duration {
         (self.allowed + self.waited_for_disk).saturating_sub(self.start.elapsed())
@@ -131,9 +131,9 @@ async fn drain(stream: &mut SnapshotStream, monitor: &SharedMonitor) {
 async fn forward(
     stream: &mut SnapshotStream,
     sender: Sender<Vec<Bytes>>,
-    timing: &mut Timing,
+    timing: &mut StreamTimeBudget,
     monitor: &SharedMonitor,
-) -> Result<(), RunError> {
+) -> Result<(), BackupRunError> {
     let mut received_bytes = 0u64;
     let stopped = || monitor.advance(0).is_break();
     let mut batch = Vec::new();
@@ -149,7 +149,7 @@ async fn forward(
         }
         let took = timing.start.elapsed();
         if took > timing.allowed {
-            return Err(RunError::TooSlow {
+            return Err(BackupRunError::TooSlow {
                 received_bytes: received_bytes + batch_bytes as u64,
                 took,
                 waited_for_disk: timing.waited_for_disk,
@@ -160,11 +160,11 @@ async fn forward(
         }
         received_bytes += batch_bytes as u64;
         if monitor.advance(batch_bytes as u64).is_break() {
-            return Err(RunError::Stopped);
+            return Err(BackupRunError::Stopped);
         }
         batch_bytes = 0;
         let waiting_since = Instant::now();
-        let sending = tokio::time::timeout(HANGS_AFTER, sender.send(std::mem::take(&mut batch)));
+        let sending = tokio::time::timeout(HANG_TIMEOUT, sender.send(std::mem::take(&mut batch)));
         let sent = until_stopped(sending, stopped).await;
         timing.waited_for_disk += waiting_since.elapsed();
         match sent? {
@@ -172,9 +172,9 @@ async fn forward(
             // The writer has exited, and its own result has the error.
             Ok(Err(_)) => return Ok(()),
             Err(_) => {
-                return Err(RunError::DiskHangs(DiskHangs {
+                return Err(BackupRunError::DiskHangs(DiskHangError {
                     what: WRITING,
-                    for_at_least: HANGS_AFTER,
+                    for_at_least: HANG_TIMEOUT,
                 }));
             }
         }
@@ -186,19 +186,22 @@ async fn forward(
 async fn until_stopped<T>(
     work: impl Future<Output = T>,
     stopped: impl Fn() -> bool,
-) -> Result<T, RunError> {
+) -> Result<T, BackupRunError> {
     let mut work = pin!(work);
     loop {
-        match tokio::time::timeout(LOOK_EVERY, &mut work).await {
+        match tokio::time::timeout(POLL_INTERVAL, &mut work).await {
             Ok(value) => return Ok(value),
-            Err(_) if stopped() => return Err(RunError::Stopped),
+            Err(_) if stopped() => return Err(BackupRunError::Stopped),
             Err(_) => {}
         }
     }
 }
 
 /// Writes batches until the stream ends, then checks the SHA-256 trailer.
-fn write(mut writer: SnapshotWriter, mut batches: Receiver<Vec<Bytes>>) -> Result<Taken, RunError> {
+fn write(
+    mut writer: SnapshotWriter,
+    mut batches: Receiver<Vec<Bytes>>,
+) -> Result<CapturedSnapshot, BackupRunError> {
     let mut digest = Context::new(&SHA256);
     // The last 32 bytes so far: they may be the trailer.
     let mut tail: Vec<u8> = Vec::new();
@@ -207,11 +210,11 @@ fn write(mut writer: SnapshotWriter, mut batches: Receiver<Vec<Bytes>>) -> Resul
         for piece in batch {
             received_bytes += piece.len() as u64;
             writer.write(&piece)?;
-            hold_back(&mut tail, &piece, &mut digest);
+            hash_except_trailer(&mut tail, &piece, &mut digest);
         }
     }
-    let Trailer::Present { data_bytes } = Trailer::of(received_bytes) else {
-        return Err(RunError::Cut {
+    let Trailer::Present { data_bytes } = Trailer::from_file_size(received_bytes) else {
+        return Err(BackupRunError::Cut {
             received_bytes,
             problem: "the snapshot is truncated or has no SHA-256 trailer".into(),
         });
@@ -221,13 +224,13 @@ fn write(mut writer: SnapshotWriter, mut batches: Receiver<Vec<Bytes>>) -> Resul
     whole.update(&tail);
     let found = digest.finish();
     if found.as_ref() != tail {
-        return Err(RunError::Trailer {
+        return Err(BackupRunError::Trailer {
             expected: hex(&tail),
             found: hex(found.as_ref()),
         });
     }
     let written = writer.finish()?;
-    Ok(Taken {
+    Ok(CapturedSnapshot {
         data_bytes,
         file_sha256: hex(whole.finish().as_ref()),
         written: Arc::new(written),
@@ -236,7 +239,7 @@ fn write(mut writer: SnapshotWriter, mut batches: Receiver<Vec<Bytes>>) -> Resul
 }
 
 /// Hashes everything except the last 32 bytes so far, which stay in `tail`.
-fn hold_back(tail: &mut Vec<u8>, piece: &[u8], digest: &mut Context) {
+fn hash_except_trailer(tail: &mut Vec<u8>, piece: &[u8], digest: &mut Context) {
     const HELD: usize = TRAILER_BYTES as usize;
     match piece
         .len()
@@ -264,13 +267,13 @@ mod tests {
     use ring::digest::digest;
 
     #[test]
-    fn the_trailer_is_held_back_however_the_stream_is_cut() {
+    fn trailer_is_excluded_for_any_chunk_size() {
         let data: Vec<u8> = (0..1000u32).map(|number| number as u8).collect();
         let wanted = digest(&SHA256, &data[..968]);
         for size in [1, 7, 31, 32, 33, 100, 999, 1000] {
             let (mut tail, mut digest) = (Vec::new(), Context::new(&SHA256));
             for piece in data.chunks(size) {
-                hold_back(&mut tail, piece, &mut digest);
+                hash_except_trailer(&mut tail, piece, &mut digest);
             }
             assert_eq!(tail, &data[968..], "{size}");
             assert_eq!(digest.finish().as_ref(), wanted.as_ref(), "{size}");

@@ -7,9 +7,9 @@
 
 pub(crate) mod table;
 
-pub use table::{NewestRecord, PlacesError, Table};
+pub use table::{KeyIndexError, KeyIndexTable, NewestRecord};
 
-use crate::Position;
+use crate::LogPosition;
 use crate::segment_name::IncarnationId;
 use etcd_file::{Scratch, ScratchSource};
 use std::collections::HashMap;
@@ -21,24 +21,27 @@ const MAX_RECENT: usize = 1 << 17;
 const MIN_RECENT: usize = 1 << 14;
 
 /// The newest revision of every key, up to some position.
-pub struct Places<'f> {
-    base: Table<'f>,
+pub struct KeyIndex<'f> {
+    base: KeyIndexTable<'f>,
     recent: HashMap<u64, NewestRecord>,
     header: Header,
     /// Whether `base` has been replaced by a temporary file.
     is_spilled: bool,
 }
 
-impl<'f> Places<'f> {
+impl<'f> KeyIndex<'f> {
     /// Opens the base table, and applies `recent` if it belongs to that table.
-    pub fn open(base: Table<'f>, recent: Option<Table<'_>>) -> Result<Self, PlacesError> {
-        let mut places = Places {
+    pub fn open(
+        base: KeyIndexTable<'f>,
+        recent: Option<KeyIndexTable<'_>>,
+    ) -> Result<Self, KeyIndexError> {
+        let mut places = KeyIndex {
             header: base.header,
             recent: HashMap::new(),
             base,
             is_spilled: false,
         };
-        let is_newer = |recent: &Table<'_>| {
+        let is_newer = |recent: &KeyIndexTable<'_>| {
             let (own, its) = (places.header, recent.header);
             (own.life, own.secret) == (its.life, its.secret) && own.up_to <= its.up_to
         };
@@ -59,13 +62,13 @@ impl<'f> Places<'f> {
 
     /// Returns the position up to which all records are indexed.
     #[must_use]
-    pub fn up_to(&self) -> Position {
+    pub fn up_to(&self) -> LogPosition {
         self.header.up_to
     }
 
     /// Looks up a key's newest record. Hashes can collide, so the caller must check the record's
     /// key.
-    pub fn get(&self, key: &[u8]) -> Result<Option<NewestRecord>, PlacesError> {
+    pub fn get(&self, key: &[u8]) -> Result<Option<NewestRecord>, KeyIndexError> {
         let hash = hash(self.header.secret, key);
         match self.recent.get(&hash) {
             Some(place) => Ok(Some(*place)),
@@ -76,24 +79,27 @@ impl<'f> Places<'f> {
     /// Indexes a record, which must be newer than all previous records of its key.
     pub(crate) fn set(&mut self, key: &[u8], place: NewestRecord) {
         self.recent.insert(hash(self.header.secret, key), place);
-        self.header.up_to = self.header.up_to.max(Position::at(place.revision));
+        self.header.up_to = self.header.up_to.max(LogPosition::at(place.revision));
     }
 
-    pub(crate) fn set_up_to(&mut self, up_to: Position) {
+    pub(crate) fn set_up_to(&mut self, up_to: LogPosition) {
         self.header.up_to = self.header.up_to.max(up_to);
     }
 
     /// Merges the changed entries into a temporary table once there are too many to keep in memory.
-    pub(crate) fn limit_memory(&mut self, scratch: &dyn ScratchSource) -> Result<(), PlacesError> {
+    pub(crate) fn limit_memory(
+        &mut self,
+        scratch: &dyn ScratchSource,
+    ) -> Result<(), KeyIndexError> {
         if self.recent.len() <= MAX_RECENT {
             return Ok(());
         }
-        let mut file = scratch.create().map_err(PlacesError::Write)?;
+        let mut file = scratch.create().map_err(KeyIndexError::Write)?;
         let mut out = BufWriter::with_capacity(1 << 16, Appender(&mut *file));
         self.write_all(&mut out)?;
-        out.flush().map_err(PlacesError::Write)?;
+        out.flush().map_err(KeyIndexError::Write)?;
         drop(out);
-        self.base = Table::open(file)?;
+        self.base = KeyIndexTable::open(file)?;
         self.recent.clear();
         self.is_spilled = true;
         Ok(())
@@ -101,7 +107,7 @@ impl<'f> Places<'f> {
 
     /// Returns whether enough has changed that the base table should be rewritten.
     #[must_use]
-    pub fn is_long(&self) -> bool {
+    pub fn needs_rewrite(&self) -> bool {
         let part = (self.base.entries() / 8) as usize;
         self.is_spilled || self.recent.len() > part.clamp(MIN_RECENT, MAX_RECENT)
     }
@@ -128,12 +134,14 @@ impl<'f> Places<'f> {
     }
 
     /// Writes a new base table, omitting deleted keys.
-    pub fn write_all(&self, out: &mut dyn Write) -> Result<(), PlacesError> {
+    pub fn write_all(&self, out: &mut dyn Write) -> Result<(), KeyIndexError> {
         let header = out.write_all(&self.header.to_bytes());
-        header.map_err(PlacesError::Write)?;
+        header.map_err(KeyIndexError::Write)?;
         let mut write = |entry: Entry| match entry.place.is_deletion {
             true => Ok(()),
-            false => out.write_all(&entry.to_bytes()).map_err(PlacesError::Write),
+            false => out
+                .write_all(&entry.to_bytes())
+                .map_err(KeyIndexError::Write),
         };
         let mut recent = self.recent_entries().into_iter().peekable();
         self.base.for_each(&mut |old| {
@@ -183,22 +191,22 @@ mod tests {
         }
     }
 
-    fn empty_places() -> Places<'static> {
+    fn empty_index() -> KeyIndex<'static> {
         let header = Header {
             life: IncarnationId {
                 number: 1,
                 cluster_id: 7,
             },
-            up_to: Position::end_of(1),
+            up_to: LogPosition::end_of(1),
             secret: [1, 2],
         };
-        let base = Table::open(Box::new(header.to_bytes().to_vec())).unwrap();
-        Places::open(base, None).unwrap()
+        let base = KeyIndexTable::open(Box::new(header.to_bytes().to_vec())).unwrap();
+        KeyIndex::open(base, None).unwrap()
     }
 
     #[test]
     fn memory_stays_bounded_however_many_keys_change() {
-        let mut places = empty_places();
+        let mut places = empty_index();
         let scratch = || Ok(Box::new(Vec::new()) as Box<dyn Scratch>);
         let place = |main| NewestRecord {
             revision: etcd_file::mvcc::Revision { main, sub: 0 },
@@ -215,12 +223,12 @@ mod tests {
             assert_eq!(found, Some(place(number)));
         }
         // The remaining entries are relative to the temporary table, not the one on disk.
-        assert!(places.is_long());
+        assert!(places.needs_rewrite());
     }
 
     #[test]
-    fn a_full_disk_is_not_taken_for_damage_of_the_places_that_are_there() {
-        let mut places = empty_places();
+    fn full_disk_is_not_reported_as_corruption() {
+        let mut places = empty_index();
         let place = NewestRecord {
             revision: etcd_file::mvcc::Revision { main: 2, sub: 0 },
             is_deletion: false,
@@ -228,7 +236,7 @@ mod tests {
         places.set(b"key", place);
         for bytes in [0, 70] {
             let error = places.write_all(&mut Full(bytes)).unwrap_err();
-            assert!(matches!(error, PlacesError::Write(_)), "{error}");
+            assert!(matches!(error, KeyIndexError::Write(_)), "{error}");
         }
         places.write_all(&mut Full(84)).unwrap();
     }

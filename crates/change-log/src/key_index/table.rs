@@ -1,6 +1,6 @@
 //! Defines the key index file: a header followed by fixed-size entries, sorted by hash.
 
-use crate::Position;
+use crate::LogPosition;
 use crate::segment_name::IncarnationId;
 use etcd_file::ReadAt;
 use etcd_file::mvcc::Revision;
@@ -11,7 +11,7 @@ use std::io;
 const MAGIC: [u8; 8] = *b"LBplace1";
 pub(crate) const HEADER_BYTES: usize = 64;
 pub(crate) const ENTRY_BYTES: usize = 20;
-const CHUNK: usize = 3200;
+const ENTRIES_PER_READ: usize = 3200;
 
 /// Identifies the newest record of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -22,7 +22,7 @@ pub struct NewestRecord {
 
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub enum PlacesError {
+pub enum KeyIndexError {
     #[error("cannot read the key index: {0}")]
     Read(#[from] io::Error),
     /// The existing index is still intact.
@@ -35,7 +35,7 @@ pub enum PlacesError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Header {
     pub(crate) life: IncarnationId,
-    pub(crate) up_to: Position,
+    pub(crate) up_to: LogPosition,
     pub(crate) secret: [u64; 2],
 }
 
@@ -64,7 +64,7 @@ impl Header {
                 number: number(1)?,
                 cluster_id: number(2)?,
             },
-            up_to: Position::at(Revision {
+            up_to: LogPosition::at(Revision {
                 main: number(3)?.cast_signed(),
                 sub: number(4)?.cast_signed(),
             }),
@@ -126,22 +126,22 @@ impl Entry {
 }
 
 /// An open key index file.
-pub struct Table<'f> {
+pub struct KeyIndexTable<'f> {
     file: Box<dyn ReadAt + 'f>,
     pub(crate) header: Header,
     entries: u64,
 }
 
-impl<'f> Table<'f> {
-    pub fn open(file: Box<dyn ReadAt + 'f>) -> Result<Self, PlacesError> {
+impl<'f> KeyIndexTable<'f> {
+    pub fn open(file: Box<dyn ReadAt + 'f>) -> Result<Self, KeyIndexError> {
         let mut header = [0; HEADER_BYTES];
         let entries_bytes = file.size_bytes()?.checked_sub(HEADER_BYTES as u64);
         let entries_bytes = entries_bytes.filter(|bytes| bytes % ENTRY_BYTES as u64 == 0);
-        let entries_bytes = entries_bytes.ok_or(PlacesError::Damaged)?;
+        let entries_bytes = entries_bytes.ok_or(KeyIndexError::Damaged)?;
         file.read_exact_at(&mut header, 0)?;
-        Ok(Table {
+        Ok(KeyIndexTable {
             file,
-            header: Header::from_bytes(&header).ok_or(PlacesError::Damaged)?,
+            header: Header::from_bytes(&header).ok_or(KeyIndexError::Damaged)?,
             entries: entries_bytes / ENTRY_BYTES as u64,
         })
     }
@@ -155,7 +155,7 @@ impl<'f> Table<'f> {
             .read_exact_at(buf, HEADER_BYTES as u64 + first * ENTRY_BYTES as u64)
     }
 
-    pub(crate) fn get(&self, hash: u64) -> Result<Option<NewestRecord>, PlacesError> {
+    pub(crate) fn get(&self, hash: u64) -> Result<Option<NewestRecord>, KeyIndexError> {
         let (mut low, mut high) = (0, self.entries);
         let mut bytes = [0; ENTRY_BYTES];
         while low < high {
@@ -173,12 +173,12 @@ impl<'f> Table<'f> {
 
     pub(crate) fn for_each(
         &self,
-        each: &mut dyn FnMut(Entry) -> Result<(), PlacesError>,
-    ) -> Result<(), PlacesError> {
-        let mut buf = vec![0; CHUNK * ENTRY_BYTES];
+        each: &mut dyn FnMut(Entry) -> Result<(), KeyIndexError>,
+    ) -> Result<(), KeyIndexError> {
+        let mut buf = vec![0; ENTRIES_PER_READ * ENTRY_BYTES];
         let mut first = 0;
         while first < self.entries {
-            let count = (self.entries - first).min(CHUNK as u64);
+            let count = (self.entries - first).min(ENTRIES_PER_READ as u64);
             let chunk = buf
                 .get_mut(..count as usize * ENTRY_BYTES)
                 .unwrap_or_default();

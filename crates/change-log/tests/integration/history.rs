@@ -1,7 +1,7 @@
 //! Tests that the log agrees with a model of the cluster for random histories.
 
 use crate::model::{Cluster, Log};
-use change_log::{History, State};
+use change_log::{LogHistory, LoggedKeyState};
 use proptest::prelude::*;
 
 #[derive(Debug, Clone)]
@@ -30,7 +30,7 @@ fn step() -> impl Strategy<Value = Step> {
 
 /// Compares the answers for each key at each revision.
 fn compare(cluster: &Cluster, log: &Log) {
-    let history = History::of(log.segments());
+    let history = LogHistory::new(log.segments());
     let names = history.segments();
     let has_gap = names.windows(2).any(|two| !two[0].is_followed_by(&two[1]));
     // A compaction can remove the newest deletions before they are read: the log ends before them.
@@ -40,17 +40,17 @@ fn compare(cluster: &Cluster, log: &Log) {
         for revision in 1..=log.read_up_to {
             let expected = cluster.at(&key, revision);
             match history.state(&key, revision).unwrap() {
-                State::Exists {
+                LoggedKeyState::Exists {
                     revision: at,
                     stored,
                 } => assert_eq!(Some((at, stored)), expected, "{number} at {revision}"),
-                State::Deleted { .. } | State::NotCreated => {
+                LoggedKeyState::Deleted { .. } | LoggedKeyState::NotCreated => {
                     assert_eq!(expected, None, "{number} at {revision}");
                 }
-                State::NotChanged => {
+                LoggedKeyState::NotChanged => {
                     assert_eq!(cluster.at(&key, end), expected, "{number} at {revision}");
                 }
-                State::Unknown => assert!(
+                LoggedKeyState::Unknown => assert!(
                     has_gap || revision > end || revision < names[0].after.main(),
                     "{number} at {revision}"
                 ),
@@ -63,7 +63,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(20))]
 
     #[test]
-    fn the_log_knows_each_state_of_each_key_or_says_that_it_does_not(steps in prop::collection::vec(step(), 1..50)) {
+    fn key_states_match_the_model_or_are_unknown(steps in prop::collection::vec(step(), 1..50)) {
         let mut cluster = Cluster::default();
         let mut log = Log::default();
         for step in steps {

@@ -3,8 +3,8 @@
 use crate::model::Log;
 use change_log::merge;
 use std::fmt::Write;
-use test_support::bolt_file::{Options, write};
-use test_support::etcd_content::Store;
+use test_support::bolt_file::{BoltFileOptions, write};
+use test_support::etcd_content::MvccModel;
 
 const NODES: u64 = 100;
 const PODS: u64 = 3000;
@@ -53,7 +53,7 @@ fn object(kind: &str, name: &str, created: u64, changed: u64, status_bytes: usiz
 }
 
 /// Applies one second of writes: Leases, node status, pod churn and Events.
-fn second(store: &mut Store, now: u64) {
+fn second(store: &mut MvccModel, now: u64) {
     for node in (now % 10..NODES).step_by(10) {
         let key = format!("/registry/leases/kube-node-lease/node-{node}");
         store.put(key.as_bytes(), &object("Lease", &key, node, now, 0));
@@ -89,15 +89,15 @@ fn cpu_ms() -> f64 {
 
 #[test]
 #[ignore = "measures, and takes some minutes; run it with --release --nocapture"]
-fn what_an_hour_of_a_cluster_with_a_hundred_nodes_costs() {
-    let (mut store, mut log) = (Store::default(), Log::default());
+fn measure_an_hour_with_a_hundred_nodes() {
+    let (mut store, mut log) = (MvccModel::default(), Log::default());
     let mut read_ms = Vec::new();
     let mut compacted = 0;
     for minutes in 0..=12u64 {
         for now in minutes * 300..(minutes + 1) * 300 {
             second(&mut store, now);
         }
-        let file = write(&store.database(), &Options::default());
+        let file = write(&store.database(), &BoltFileOptions::default());
         let before = cpu_ms();
         log.read_file(&file);
         read_ms.push(cpu_ms() - before);

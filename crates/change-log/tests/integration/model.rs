@@ -1,13 +1,16 @@
 //! Models a cluster that remembers every version of every key, and an in-memory log of it.
 #![allow(dead_code)]
 
-use change_log::key_index::{Places, Table};
-use change_log::{Database, Head, Segment, SegmentName, Start, Writing, build_places, merge};
+use change_log::key_index::{KeyIndex, KeyIndexTable};
+use change_log::{
+    IngestStart, Segment, SegmentHeader, SegmentName, SegmentOptions, SourceDatabase,
+    build_key_index, merge,
+};
 use etcd_file::{ReadAt, Scratch};
 use jiff::Timestamp;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
-use test_support::bolt_file::{Options, Tree, values, write};
+use test_support::bolt_file::{BoltFileOptions, BoltTree, values, write};
 use test_support::etcd_content::{key_value, revision, set, tombstone};
 
 /// All versions of a key: the revision, and the record unless it was deleted.
@@ -127,7 +130,7 @@ impl Cluster {
     }
 
     pub(crate) fn database(&self) -> Vec<u8> {
-        let mut tree = Tree::new();
+        let mut tree = BoltTree::new();
         tree.insert("key".into(), values(self.records.clone()));
         let lease = [8, 1, 16, 60];
         tree.insert("lease".into(), values([(1i64.to_be_bytes(), lease)]));
@@ -146,9 +149,9 @@ impl Cluster {
                 revision(self.compacted, 0),
             );
         }
-        let options = Options {
+        let options = BoltFileOptions {
             max_elements: 7,
-            ..Options::default()
+            ..BoltFileOptions::default()
         };
         write(&tree, &options)
     }
@@ -156,7 +159,7 @@ impl Cluster {
 
 #[derive(Default)]
 pub(crate) struct Log {
-    pub(crate) files: BTreeMap<String, (SegmentName, Head, Vec<u8>)>,
+    pub(crate) files: BTreeMap<String, (SegmentName, SegmentHeader, Vec<u8>)>,
     /// The key index: its full table, and the table of recent changes.
     pub(crate) places: Option<(Vec<u8>, Option<Vec<u8>>)>,
     pub(crate) read_up_to: i64,
@@ -168,19 +171,19 @@ fn scratch() -> std::io::Result<Box<dyn Scratch>> {
     Ok(Box::new(Vec::<u8>::new()))
 }
 
-fn table(bytes: &[u8]) -> Table<'_> {
-    Table::open(Box::new(bytes.to_vec())).unwrap()
+fn table(bytes: &[u8]) -> KeyIndexTable<'_> {
+    KeyIndexTable::open(Box::new(bytes.to_vec())).unwrap()
 }
 
 impl Log {
-    pub(crate) fn in_order(&self) -> Vec<&(SegmentName, Head, Vec<u8>)> {
+    pub(crate) fn in_order(&self) -> Vec<&(SegmentName, SegmentHeader, Vec<u8>)> {
         let mut all: Vec<_> = self.files.values().collect();
-        all.sort_by_key(|(name, ..)| name.order());
+        all.sort_by_key(|(name, ..)| name.sort_key());
         all
     }
 
     pub(crate) fn segments(&self) -> Vec<Segment<'_>> {
-        let open = |(name, _, file): &(SegmentName, Head, Vec<u8>)| {
+        let open = |(name, _, file): &(SegmentName, SegmentHeader, Vec<u8>)| {
             Segment::open(name, Box::new(file.clone())).unwrap()
         };
         self.in_order().into_iter().map(open).collect()
@@ -193,20 +196,20 @@ impl Log {
     }
 
     pub(crate) fn read_file(&mut self, file: &dyn ReadAt) {
-        let database = Database::open(file).unwrap();
+        let database = SourceDatabase::open(file).unwrap();
         let newest = self
             .in_order()
             .pop()
             .map(|(name, head, _)| (*name, head.clone()));
-        let start = Start::of(&database, self.cluster_id, newest.as_ref()).unwrap();
+        let start = IngestStart::for_database(&database, self.cluster_id, newest.as_ref()).unwrap();
         let mut go_on = |_| ControlFlow::Continue(());
         let known = self.places.take().filter(|(all, recent)| {
-            let places = Places::open(table(all), recent.as_deref().map(table)).unwrap();
-            start.fits(&places)
+            let places = KeyIndex::open(table(all), recent.as_deref().map(table)).unwrap();
+            start.can_use_index(&places)
         });
         let (all, recent) = known.unwrap_or_else(|| {
             let mut all = Vec::new();
-            build_places(
+            build_key_index(
                 &database,
                 start.life,
                 start.after,
@@ -218,20 +221,20 @@ impl Log {
             .unwrap();
             (all, None)
         });
-        let mut places = Places::open(table(&all), recent.as_deref().map(table)).unwrap();
+        let mut places = KeyIndex::open(table(&all), recent.as_deref().map(table)).unwrap();
         self.reads += 1;
         let now = Timestamp::from_second(1_800_000_000 + self.reads * 60).unwrap();
-        let writing = Writing {
+        let writing = SegmentOptions {
             left_out: &[],
             level: 1,
         };
         let mut files: Vec<std::rc::Rc<std::cell::RefCell<Vec<u8>>>> = Vec::new();
         let mut create = || {
             files.push(std::rc::Rc::default());
-            Ok(Shared(files.last().unwrap().clone()))
+            Ok(SharedBuffer(files.last().unwrap().clone()))
         };
         let heads = start
-            .take(
+            .ingest(
                 (&database, now),
                 &mut places,
                 writing,
@@ -283,9 +286,9 @@ impl Log {
     }
 }
 
-struct Shared(std::rc::Rc<std::cell::RefCell<Vec<u8>>>);
+struct SharedBuffer(std::rc::Rc<std::cell::RefCell<Vec<u8>>>);
 
-impl std::io::Write for Shared {
+impl std::io::Write for SharedBuffer {
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
         self.0.borrow_mut().write(bytes)
     }

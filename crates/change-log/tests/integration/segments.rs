@@ -2,7 +2,10 @@
 //! transactions.
 
 use crate::model::{Cluster, Log};
-use change_log::{Database, History, Segment, SegmentError, Start, State, has_same_past, merge};
+use change_log::{
+    IngestStart, LogHistory, LoggedKeyState, Segment, SegmentError, SourceDatabase,
+    is_same_incarnation, merge,
+};
 
 /// Returns a cluster whose keys have several versions, and a log that has read it twice.
 fn logged() -> (Cluster, Log) {
@@ -19,7 +22,7 @@ fn logged() -> (Cluster, Log) {
 }
 
 #[test]
-fn a_segment_that_is_damaged_or_cut_is_refused_or_gives_the_right_records() {
+fn corrupt_or_truncated_segment_is_rejected() {
     let (_, log) = logged();
     let (name, _, file) = log.in_order()[1];
     let records = |file: Vec<u8>| {
@@ -44,7 +47,7 @@ fn a_segment_that_is_damaged_or_cut_is_refused_or_gives_the_right_records() {
 }
 
 #[test]
-fn a_segment_of_a_later_format_is_not_taken_for_damage() {
+fn newer_format_is_not_reported_as_corruption() {
     let (_, log) = logged();
     let (name, _, file) = log.in_order()[1];
     let mut later = file.clone();
@@ -58,10 +61,10 @@ fn a_segment_of_a_later_format_is_not_taken_for_damage() {
 }
 
 #[test]
-fn a_database_that_is_damaged_is_told_from_one_that_cannot_be_read_now() {
+fn invalid_database_is_reported_as_corrupt() {
     for file in [Vec::new(), vec![0; 1 << 16]] {
-        let error = Database::open(&file).err().unwrap();
-        assert!(error.is_damage(), "{error}");
+        let error = SourceDatabase::open(&file).err().unwrap();
+        assert!(error.is_corruption(), "{error}");
     }
 }
 
@@ -81,7 +84,7 @@ fn a_segment_with_the_name_of_another_one_is_refused() {
 }
 
 #[test]
-fn another_life_of_the_cluster_begins_a_history_of_its_own() {
+fn reset_or_diverged_cluster_starts_a_new_incarnation() {
     let (mut cluster, log) = logged();
     let newest = |log: &Log| {
         let (name, head, _) = log.in_order().pop().unwrap();
@@ -89,7 +92,12 @@ fn another_life_of_the_cluster_begins_a_history_of_its_own() {
     };
     let start = |cluster: &Cluster, id: u64| {
         let file = cluster.database();
-        Start::of(&Database::open(&file).unwrap(), id, Some(&newest(&log))).unwrap()
+        IngestStart::for_database(
+            &SourceDatabase::open(&file).unwrap(),
+            id,
+            Some(&newest(&log)),
+        )
+        .unwrap()
     };
     assert_eq!(start(&cluster, 0).life.number, 1);
     cluster.put(b"more", b"");
@@ -109,12 +117,12 @@ fn another_life_of_the_cluster_begins_a_history_of_its_own() {
 }
 
 #[test]
-fn a_cluster_has_the_same_past_as_itself_and_not_as_one_that_was_built_in_its_place() {
+fn rebuilt_cluster_has_a_different_history() {
     let same = |one: &Cluster, other: &Cluster| {
         let (one, other) = (one.database(), other.database());
-        let [one, other] = [&one, &other].map(|file| Database::open(file).unwrap());
-        let same = has_same_past(&one, &other).unwrap();
-        assert_eq!(has_same_past(&other, &one).unwrap(), same);
+        let [one, other] = [&one, &other].map(|file| SourceDatabase::open(file).unwrap());
+        let same = is_same_incarnation(&one, &other).unwrap();
+        assert_eq!(is_same_incarnation(&other, &one).unwrap(), same);
         same
     };
     let grow = |cluster: &mut Cluster, changes: usize, value: &[u8]| {
@@ -129,15 +137,15 @@ fn a_cluster_has_the_same_past_as_itself_and_not_as_one_that_was_built_in_its_pl
         assert_eq!(same(&old, &old), None);
         grow(&mut old, size, b"old");
         let before = old.database();
-        let before = Database::open(&before).unwrap();
+        let before = SourceDatabase::open(&before).unwrap();
         for (later, compacted) in [(0, 0), (5, 0), (40, 20), (40, 320)] {
             grow(&mut old, later, b"later");
             old.compact(compacted.min(old.revision));
             let file = old.database();
-            let now = Database::open(&file).unwrap();
+            let now = SourceDatabase::open(&file).unwrap();
             // Compaction can remove every record that the two databases have in common.
             let is_comparable = compacted == 0;
-            let found = has_same_past(&now, &before).unwrap();
+            let found = is_same_incarnation(&now, &before).unwrap();
             assert_ne!(found, Some(false), "{size} {later}");
             assert!(found.is_some() || !is_comparable, "{size} {later}");
             for rebuilt in [size, size + 1, 1000] {
@@ -152,11 +160,13 @@ fn a_cluster_has_the_same_past_as_itself_and_not_as_one_that_was_built_in_its_pl
 }
 
 #[test]
-fn the_log_leads_from_an_empty_etcd_to_every_later_moment() {
+fn complete_log_continues_an_empty_database() {
     let empty = Cluster::default().database();
     let leads = |log: &Log| {
-        let history = History::of(log.segments());
-        history.continues(&Database::open(&empty).unwrap()).unwrap()
+        let history = LogHistory::new(log.segments());
+        history
+            .continues(&SourceDatabase::open(&empty).unwrap())
+            .unwrap()
     };
     assert!(!leads(&Log::default()), "there is no log");
     let (mut cluster, log) = logged();
@@ -169,7 +179,7 @@ fn the_log_leads_from_an_empty_etcd_to_every_later_moment() {
 }
 
 #[test]
-fn objects_of_any_size_come_back_and_too_long_ones_are_shown_as_that() {
+fn large_values_round_trip_and_oversized_ones_are_omitted() {
     let (mut cluster, mut log) = (Cluster::default(), Log::default());
     let random = |mut seed: u64, len: usize| -> Vec<u8> {
         let mut next = || {
@@ -188,21 +198,21 @@ fn objects_of_any_size_come_back_and_too_long_ones_are_shown_as_that() {
     cluster.put(b"longer", &longer);
     cluster.put(b"longer", b"short");
     log.read(&cluster);
-    let history = History::of(log.segments());
+    let history = LogHistory::new(log.segments());
     let at = |key: &[u8], revision| history.state(key, revision).unwrap();
     for key in [&b"a"[..], b"b", b"c", b"long"] {
         let (revision, stored) = cluster.at(key, cluster.revision).unwrap();
-        assert!(at(key, cluster.revision) == State::Exists { revision, stored });
+        assert!(at(key, cluster.revision) == LoggedKeyState::Exists { revision, stored });
     }
     let revision = cluster.revision - 1;
-    let without_value = State::Exists {
+    let without_value = LoggedKeyState::Exists {
         revision,
         stored: None,
     };
     assert!(at(b"longer", revision) == without_value);
     assert!(matches!(
         at(b"longer", revision + 1),
-        State::Exists {
+        LoggedKeyState::Exists {
             stored: Some(_),
             ..
         }
@@ -224,15 +234,15 @@ fn a_transaction_that_does_not_fit_in_memory_is_read_in_parts() {
     log.read(&cluster);
     let segments = log.segments();
     assert!(segments.len() > 2, "{}", segments.len());
-    let history = History::of(log.segments());
+    let history = LogHistory::new(log.segments());
     for name in names.iter().step_by(999) {
         assert!(matches!(
             history.state(name.as_bytes(), 2).unwrap(),
-            State::Exists { .. }
+            LoggedKeyState::Exists { .. }
         ));
         assert_eq!(
             history.state(name.as_bytes(), 3).unwrap(),
-            State::Deleted { revision: 3 }
+            LoggedKeyState::Deleted { revision: 3 }
         );
     }
     let mut out = Vec::new();

@@ -1,16 +1,16 @@
 //! Tests that a log fed by random watch events dates each change correctly and accepts no gap.
 
-use change_log::key_index::{Places, Table};
+use change_log::key_index::{KeyIndex, KeyIndexTable};
 use change_log::{
-    Continuity, Database, History, Progress, Segment, Start, WatchBatch, WatchResponse,
-    WatchedChange, Writing, build_places,
+    ContinuityCheck, IngestStart, LogHistory, RaftProgress, Segment, SegmentOptions,
+    SourceDatabase, WatchBatch, WatchResponse, WatchedChange, build_key_index,
 };
 use etcd_file::Scratch;
 use jiff::Timestamp;
 use proptest::prelude::*;
 use std::ops::ControlFlow;
-use test_support::bolt_file::{Options, write};
-use test_support::etcd_content::{Store, key_value};
+use test_support::bolt_file::{BoltFileOptions, write};
+use test_support::etcd_content::{MvccModel, key_value};
 
 fn at(millisecond: i64) -> Timestamp {
     Timestamp::from_millisecond(1_800_000_000_000 + millisecond).unwrap()
@@ -35,14 +35,17 @@ fn changes(revision: i64, keys: usize, received_at: Timestamp) -> Vec<WatchedCha
 }
 
 /// Returns the start of a log for an empty etcd, and its key index.
-fn empty_log() -> (Start, Places<'static>) {
-    let file = write(&Store::default().database(), &Options::default());
-    let database = Database::open(&file).unwrap();
-    let start = Start::of(&database, 7, None).unwrap();
+fn empty_log() -> (IngestStart, KeyIndex<'static>) {
+    let file = write(
+        &MvccModel::default().database(),
+        &BoltFileOptions::default(),
+    );
+    let database = SourceDatabase::open(&file).unwrap();
+    let start = IngestStart::for_database(&database, 7, None).unwrap();
     let scratch = || Ok(Box::new(Vec::new()) as Box<dyn Scratch>);
     let (mut table, mut go_on) = (Vec::new(), |_| ControlFlow::Continue(()));
     let (life, after) = (start.life, start.after);
-    build_places(
+    build_key_index(
         &database,
         life,
         after,
@@ -52,7 +55,7 @@ fn empty_log() -> (Start, Places<'static>) {
         &mut table,
     )
     .unwrap();
-    let places = Places::open(Table::open(Box::new(table)).unwrap(), None).unwrap();
+    let places = KeyIndex::open(KeyIndexTable::open(Box::new(table)).unwrap(), None).unwrap();
     (start.unchanged_at(1, at(0)), places)
 }
 
@@ -70,28 +73,28 @@ proptest! {
             for (sub, change) in changes(index as i64 + 2, keys, at(now)).iter().enumerate() {
                 batch.push(change, None).unwrap();
                 if sub == cut_after || change.ends_revision && index + 1 == steps.len() {
-                    let writing = Writing { left_out: &[], level: 1 };
+                    let writing = SegmentOptions { left_out: &[], level: 1 };
                     let mut file = Vec::new();
-                    let raft = (0, Progress::default());
+                    let raft = (0, RaftProgress::default());
                     let head = batch.write(raft, &mut places, writing, &mut file).unwrap();
                     let name = head.name().unwrap();
                     segments.push(Segment::open(&name, Box::new(file)).unwrap());
-                    batch = WatchBatch::new(Start::after_segment(&name, &head));
+                    batch = WatchBatch::new(IngestStart::after_segment(&name, &head));
                 }
             }
         }
-        let history = History::of(segments);
+        let history = LogHistory::new(segments);
         for pair in history.segments().windows(2) {
             prop_assert_eq!((pair[0].to, pair[0].until), (pair[1].after, pair[1].since));
         }
         for (time, revision) in times.iter().zip(2..) {
-            prop_assert_eq!(history.time_of(revision).second(), Some(*time));
+            prop_assert_eq!(history.marks_around_revision(revision).second(), Some(*time));
         }
         // A point in time includes every change before it, and none after it.
         for second in 0..=now / 1000 + 1 {
             let time = at(second * 1000);
             let expected = 1 + times.iter().filter(|made| **made < time).count() as i64;
-            prop_assert_eq!(history.revisions_at(time).after.unwrap().revision, expected);
+            prop_assert_eq!(history.marks_around_time(time).after.unwrap().revision, expected);
         }
     }
 
@@ -105,7 +108,7 @@ proptest! {
         let all: Vec<_> = revisions.flat_map(|(keys, main)| changes(main, *keys, at(0))).collect();
         let mut delivered = all.clone();
         delivered.remove(lost.index(all.len()));
-        let mut continuity = Continuity::after_snapshot(snapshot);
+        let mut continuity = ContinuityCheck::after_snapshot(snapshot);
         let results = delivered.iter().map_while(|one| Some((one, continuity.accept(one).ok()?)));
         let accepted: Vec<_> = results.filter_map(|(one, is_new)| is_new.then_some(one)).collect();
         let new = all.iter().filter(|one| one.revision.main > snapshot);

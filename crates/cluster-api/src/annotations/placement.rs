@@ -17,7 +17,7 @@ pub const DEFAULT_VOLUME_SIZE: &str = "20Gi";
 
 /// Where backups are stored. Every mode includes the nodes' local disks.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Storage {
+pub enum StorageMode {
     /// Local disks only, which works on every cluster.
     #[default]
     Auto,
@@ -29,23 +29,23 @@ pub enum Storage {
     Pvc,
 }
 
-impl Storage {
+impl StorageMode {
     /// All values, in the order in which messages list them.
-    pub const ALL: [Storage; 4] = [
-        Storage::Auto,
-        Storage::AutoPvc,
-        Storage::HostPath,
-        Storage::Pvc,
+    pub const ALL: [StorageMode; 4] = [
+        StorageMode::Auto,
+        StorageMode::AutoPvc,
+        StorageMode::HostPath,
+        StorageMode::Pvc,
     ];
 
     /// Returns the name used in flags and annotations.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
-            Storage::Auto => "auto",
-            Storage::AutoPvc => "auto-pvc",
-            Storage::HostPath => "hostPath",
-            Storage::Pvc => "pvc",
+            StorageMode::Auto => "auto",
+            StorageMode::AutoPvc => "auto-pvc",
+            StorageMode::HostPath => "hostPath",
+            StorageMode::Pvc => "pvc",
         }
     }
 
@@ -54,14 +54,14 @@ impl Storage {
         all.find(|storage| storage.name() == name).ok_or_else(|| {
             InvalidSetting(format!(
                 "unknown storage type {:?}: use one of {}",
-                short(name),
-                Self::ALL.map(Storage::name).join(", ")
+                truncate(name),
+                Self::ALL.map(StorageMode::name).join(", ")
             ))
         })
     }
 }
 
-impl fmt::Display for Storage {
+impl fmt::Display for StorageMode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name())
     }
@@ -69,7 +69,7 @@ impl fmt::Display for Storage {
 
 /// How backup servers are deployed.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Servers {
+pub enum ServerDeployment {
     #[default]
     DaemonSet,
     /// Containers that an administrator has added to etcd's static pods.
@@ -78,41 +78,43 @@ pub enum Servers {
 
 /// The parsed placement annotations.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Placement {
-    pub storage: Option<Storage>,
+pub struct BackupPlacement {
+    pub storage: Option<StorageMode>,
     /// `None` selects the default StorageClass.
     pub storage_class: Option<String>,
     pub volume_size: Option<String>,
-    pub servers: Servers,
+    pub servers: ServerDeployment,
 }
 
-impl Placement {
-    pub fn read(annotations: &BTreeMap<String, String>) -> Result<Self, InvalidSetting> {
+impl BackupPlacement {
+    pub fn from_annotations(
+        annotations: &BTreeMap<String, String>,
+    ) -> Result<Self, InvalidSetting> {
         let of = |key: &str| annotations.get(key).map(String::as_str);
         let servers = match of(SERVERS) {
-            None | Some("daemon-set") => Servers::DaemonSet,
-            Some(SIDECAR) => Servers::Sidecar,
+            None | Some("daemon-set") => ServerDeployment::DaemonSet,
+            Some(SIDECAR) => ServerDeployment::Sidecar,
             Some(other) => {
                 let problem = format!(
                     "unknown value {:?}: use daemon-set or sidecar",
-                    short(other)
+                    truncate(other)
                 );
-                return Err(wrong(SERVERS)(InvalidSetting(problem)));
+                return Err(annotation_error(SERVERS)(InvalidSetting(problem)));
             }
         };
-        Ok(Placement {
+        Ok(BackupPlacement {
             storage: of(STORAGE)
-                .map(Storage::parse)
+                .map(StorageMode::parse)
                 .transpose()
-                .map_err(wrong(STORAGE))?,
+                .map_err(annotation_error(STORAGE))?,
             storage_class: of(STORAGE_CLASS)
-                .map(storage_class)
+                .map(parse_storage_class)
                 .transpose()
-                .map_err(wrong(STORAGE_CLASS))?,
+                .map_err(annotation_error(STORAGE_CLASS))?,
             volume_size: of(VOLUME_SIZE)
-                .map(volume_size)
+                .map(parse_volume_size)
                 .transpose()
-                .map_err(wrong(VOLUME_SIZE))?,
+                .map_err(annotation_error(VOLUME_SIZE))?,
             servers,
         })
     }
@@ -126,32 +128,32 @@ pub fn has_server_pods(annotations: &BTreeMap<String, String>) -> bool {
         .is_none_or(|servers| servers != SIDECAR)
 }
 
-fn wrong(key: &str) -> impl Fn(InvalidSetting) -> InvalidSetting {
+fn annotation_error(key: &str) -> impl Fn(InvalidSetting) -> InvalidSetting {
     move |problem| InvalidSetting(format!("invalid annotation {key}: {problem}"))
 }
 
-fn short(text: &str) -> String {
+fn truncate(text: &str) -> String {
     text.chars().take(64).collect()
 }
 
-pub fn storage_class(name: &str) -> Result<String, InvalidSetting> {
-    if policy::metadata::is_origin(name) {
+pub fn parse_storage_class(name: &str) -> Result<String, InvalidSetting> {
+    if policy::metadata::is_valid_origin(name) {
         return Ok(name.into());
     }
     Err(InvalidSetting(format!(
         "{:?} is not a valid StorageClass name: choose one from `kubectl get storageclasses`",
-        short(name)
+        truncate(name)
     )))
 }
 
 /// Validates a volume size: an integer in Mi, Gi or Ti, and at least 100Mi.
-pub fn volume_size(text: &str) -> Result<String, InvalidSetting> {
-    const LEAST_MIB: u64 = 100;
+pub fn parse_volume_size(text: &str) -> Result<String, InvalidSetting> {
+    const MIN_MIB: u64 = 100;
     let wrong = || {
         format!(
             "{:?} is not a valid volume size: use an integer with the suffix Mi, Gi or Ti, \
-             such as {DEFAULT_VOLUME_SIZE} (minimum {LEAST_MIB}Mi)",
-            short(text)
+             such as {DEFAULT_VOLUME_SIZE} (minimum {MIN_MIB}Mi)",
+            truncate(text)
         )
     };
     let mib = [("Mi", 1), ("Gi", 1 << 10), ("Ti", 1 << 20)]
@@ -163,14 +165,14 @@ pub fn volume_size(text: &str) -> Result<String, InvalidSetting> {
             number.checked_mul(mib)
         });
     match mib {
-        Some(mib) if mib >= LEAST_MIB => Ok(text.into()),
+        Some(mib) if mib >= MIN_MIB => Ok(text.into()),
         _ => Err(InvalidSetting(wrong())),
     }
 }
 
 /// The properties of the cluster that decide whether backup volumes are provisioned.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Surroundings {
+pub struct ClusterEnvironment {
     /// OpenShift's infrastructure type, or `None` on other distributions.
     pub infrastructure: Option<String>,
     /// Whether OpenShift reports a single-node control plane.
@@ -192,36 +194,36 @@ const NO_CLOUD: [&str; 7] = [
 
 /// Whether each node gets a backup volume.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Volumes {
+pub enum VolumeDecision {
     /// No volumes, with the reason.
     None(String),
     /// Volumes of this StorageClass.
     Class(String),
 }
 
-/// Decides whether to provision volumes. Fails if [`Storage::Pvc`] has no StorageClass to use.
-pub fn volumes(
-    wish: Storage,
+/// Decides whether to provision volumes. Fails if [`StorageMode::Pvc`] has no StorageClass to use.
+pub fn decide_volumes(
+    wish: StorageMode,
     class: Option<&str>,
-    around: &Surroundings,
-) -> Result<Volumes, InvalidSetting> {
+    around: &ClusterEnvironment,
+) -> Result<VolumeDecision, InvalidSetting> {
     let class = class.or(around.default_class.as_deref());
-    let none = |why: &str| Ok(Volumes::None(why.into()));
+    let none = |why: &str| Ok(VolumeDecision::None(why.into()));
     match wish {
-        Storage::Auto => {
+        StorageMode::Auto => {
             none("backups are stored only on the nodes' local disks (storage type: auto)")
         }
-        Storage::HostPath => {
+        StorageMode::HostPath => {
             none("backups are stored only on the nodes' local disks (storage type: hostPath)")
         }
-        Storage::Pvc => match class {
-            Some(class) => Ok(Volumes::Class(class.into())),
+        StorageMode::Pvc => match class {
+            Some(class) => Ok(VolumeDecision::Class(class.into())),
             None => Err(InvalidSetting(format!(
                 "cannot provision backup volumes: the cluster has no default StorageClass. \
                  Specify a StorageClass with the {STORAGE_CLASS} annotation"
             ))),
         },
-        Storage::AutoPvc => match (&around.infrastructure, class) {
+        StorageMode::AutoPvc => match (&around.infrastructure, class) {
             (None, _) => none(
                 "backup volumes are disabled: storage type auto-pvc requires OpenShift on a \
                  cloud platform",
@@ -237,7 +239,7 @@ pub fn volumes(
                 "backup volumes are disabled: storage type auto-pvc requires a default \
                  StorageClass",
             ),
-            (Some(_), Some(class)) => Ok(Volumes::Class(class.into())),
+            (Some(_), Some(class)) => Ok(VolumeDecision::Class(class.into())),
         },
     }
 }
@@ -246,13 +248,13 @@ pub fn volumes(
 mod tests {
     use super::*;
 
-    fn read(pairs: &[(&str, &str)]) -> Result<Placement, InvalidSetting> {
+    fn read(pairs: &[(&str, &str)]) -> Result<BackupPlacement, InvalidSetting> {
         let own = |(key, value): &(&str, &str)| (key.to_string(), value.to_string());
-        Placement::read(&pairs.iter().map(own).collect())
+        BackupPlacement::from_annotations(&pairs.iter().map(own).collect())
     }
 
     #[test]
-    fn each_annotation_is_read_or_refused_with_what_to_write() {
+    fn parses_annotations_and_explains_invalid_values() {
         let all = read(&[
             (STORAGE, "pvc"),
             (STORAGE_CLASS, "fast"),
@@ -262,14 +264,14 @@ mod tests {
         .unwrap();
         assert_eq!(
             all,
-            Placement {
-                storage: Some(Storage::Pvc),
+            BackupPlacement {
+                storage: Some(StorageMode::Pvc),
                 storage_class: Some("fast".into()),
                 volume_size: Some("5Gi".into()),
-                servers: Servers::Sidecar,
+                servers: ServerDeployment::Sidecar,
             }
         );
-        assert_eq!(read(&[]).unwrap(), Placement::default());
+        assert_eq!(read(&[]).unwrap(), BackupPlacement::default());
         for (key, values, expected) in [
             (
                 STORAGE,
@@ -303,24 +305,33 @@ mod tests {
     }
 
     #[test]
-    fn volumes_are_where_they_are_wanted_and_automatically_only_in_a_cloud_with_a_default_class() {
-        let cloud = Surroundings {
+    fn auto_pvc_requires_cloud_and_default_class() {
+        let cloud = ClusterEnvironment {
             infrastructure: Some("AWS".into()),
             single_node: false,
             default_class: Some("gp3".into()),
         };
-        let with = |change: &dyn Fn(&mut Surroundings)| {
+        let with = |change: &dyn Fn(&mut ClusterEnvironment)| {
             let mut around = cloud.clone();
             change(&mut around);
             around
         };
-        let class = |name: &str| Ok(Volumes::Class(name.into()));
-        assert_eq!(volumes(Storage::AutoPvc, None, &cloud), class("gp3"));
-        assert_eq!(volumes(Storage::AutoPvc, Some("io2"), &cloud), class("io2"));
-        assert_eq!(volumes(Storage::Pvc, None, &cloud), class("gp3"));
-        let plain = Surroundings::default();
-        assert_eq!(volumes(Storage::Pvc, Some("local"), &plain), class("local"));
-        assert!(volumes(Storage::Pvc, None, &plain).is_err());
+        let class = |name: &str| Ok(VolumeDecision::Class(name.into()));
+        assert_eq!(
+            decide_volumes(StorageMode::AutoPvc, None, &cloud),
+            class("gp3")
+        );
+        assert_eq!(
+            decide_volumes(StorageMode::AutoPvc, Some("io2"), &cloud),
+            class("io2")
+        );
+        assert_eq!(decide_volumes(StorageMode::Pvc, None, &cloud), class("gp3"));
+        let plain = ClusterEnvironment::default();
+        assert_eq!(
+            decide_volumes(StorageMode::Pvc, Some("local"), &plain),
+            class("local")
+        );
+        assert!(decide_volumes(StorageMode::Pvc, None, &plain).is_err());
         for around in [
             plain.clone(),
             with(&|around| around.infrastructure = Some("BareMetal".into())),
@@ -328,12 +339,12 @@ mod tests {
             with(&|around| around.single_node = true),
             with(&|around| around.default_class = None),
         ] {
-            let decided = volumes(Storage::AutoPvc, None, &around);
-            assert!(matches!(decided, Ok(Volumes::None(_))), "{around:?}");
+            let decided = decide_volumes(StorageMode::AutoPvc, None, &around);
+            assert!(matches!(decided, Ok(VolumeDecision::None(_))), "{around:?}");
         }
-        for wish in [Storage::Auto, Storage::HostPath] {
-            let decided = volumes(wish, Some("gp3"), &cloud);
-            assert!(matches!(decided, Ok(Volumes::None(_))), "{wish}");
+        for wish in [StorageMode::Auto, StorageMode::HostPath] {
+            let decided = decide_volumes(wish, Some("gp3"), &cloud);
+            assert!(matches!(decided, Ok(VolumeDecision::None(_))), "{wish}");
         }
     }
 }

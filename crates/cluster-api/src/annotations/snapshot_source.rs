@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 pub const SOURCE: &str = "lifeboat.etcd.io/source";
 
 /// Returns the requested source, or `None` if the annotation is not set.
-pub fn source(
+pub fn parse_source_annotation(
     annotations: &BTreeMap<String, String>,
 ) -> Result<Option<SnapshotSource>, InvalidSetting> {
     match annotations.get(SOURCE).map(String::as_str) {
@@ -30,8 +30,8 @@ mod tests {
 
     #[test]
     fn the_annotation_takes_the_values_of_the_flag() {
-        let of = |value: &str| source(&[(SOURCE.into(), value.into())].into());
-        assert_eq!(source(&BTreeMap::new()), Ok(None));
+        let of = |value: &str| parse_source_annotation(&[(SOURCE.into(), value.into())].into());
+        assert_eq!(parse_source_annotation(&BTreeMap::new()), Ok(None));
         assert_eq!(of("auto"), Ok(Some(SnapshotSource::Stream)));
         assert_eq!(of("stream"), Ok(Some(SnapshotSource::Stream)));
         assert_eq!(of("file"), Ok(Some(SnapshotSource::File)));

@@ -1,7 +1,7 @@
 //! Parses the `Backup/default` annotations for tiered retention.
 
 use super::InvalidSetting;
-use policy::retention::tiers::{History, MAX_PERIODS};
+use policy::retention::tiers::{MAX_PERIODS, TieredRetention};
 use std::collections::BTreeMap;
 
 /// Annotation: the number of hours whose first backup is retained.
@@ -9,7 +9,9 @@ pub const KEEP_HOURLY: &str = "lifeboat.etcd.io/keep-hourly";
 /// Annotation: the number of days whose first backup is retained.
 pub const KEEP_DAILY: &str = "lifeboat.etcd.io/keep-daily";
 
-pub fn history(annotations: &BTreeMap<String, String>) -> Result<History, InvalidSetting> {
+pub fn parse_tiered_retention(
+    annotations: &BTreeMap<String, String>,
+) -> Result<TieredRetention, InvalidSetting> {
     let of = |key: &str| {
         let Some(text) = annotations.get(key) else {
             return Ok(None);
@@ -23,7 +25,7 @@ pub fn history(annotations: &BTreeMap<String, String>) -> Result<History, Invali
             ))
         })
     };
-    Ok(History::Kept {
+    Ok(TieredRetention::Kept {
         hourly: of(KEEP_HOURLY)?,
         daily: of(KEEP_DAILY)?,
     })
@@ -31,8 +33,8 @@ pub fn history(annotations: &BTreeMap<String, String>) -> Result<History, Invali
 
 /// Returns the backup server flags for these settings.
 #[must_use]
-pub fn history_flags(history: History) -> Vec<String> {
-    let History::Kept { hourly, daily } = history else {
+pub fn tiered_retention_flags(history: TieredRetention) -> Vec<String> {
+    let TieredRetention::Kept { hourly, daily } = history else {
         return Vec::new();
     };
     let flags = [("hourly", hourly), ("daily", daily)];
@@ -42,15 +44,15 @@ pub fn history_flags(history: History) -> Vec<String> {
     set.collect()
 }
 
-/// Parses the output of [`history_flags`].
+/// Parses the output of [`tiered_retention_flags`].
 #[must_use]
-pub fn history_of_flags(flags: &[String]) -> History {
+pub fn tiered_retention_from_flags(flags: &[String]) -> TieredRetention {
     let of = |name: &str| {
         let start = format!("--keep-{name}=");
         let mut values = flags.iter().filter_map(|flag| flag.strip_prefix(&start));
         values.next()?.parse().ok()
     };
-    History::Kept {
+    TieredRetention::Kept {
         hourly: of("hourly"),
         daily: of("daily"),
     }
@@ -61,15 +63,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn annotations_say_how_much_history_is_kept() {
+    fn annotations_round_trip_through_flags() {
         let read = |pairs: &[(&str, &str)]| {
             let pairs = pairs
                 .iter()
                 .map(|(key, value)| (key.to_string(), value.to_string()));
-            history(&pairs.collect())
+            parse_tiered_retention(&pairs.collect())
         };
-        assert_eq!(read(&[]), Ok(History::DEFAULT));
-        let flags = |pairs: &[(&str, &str)]| history_flags(read(pairs).unwrap());
+        assert_eq!(read(&[]), Ok(TieredRetention::DEFAULT));
+        let flags = |pairs: &[(&str, &str)]| tiered_retention_flags(read(pairs).unwrap());
         assert_eq!(flags(&[]), [""; 0]);
         assert_eq!(flags(&[(KEEP_HOURLY, "48")]), ["--keep-hourly=48"]);
         assert_eq!(
@@ -81,7 +83,10 @@ mod tests {
             &[(KEEP_DAILY, "3")],
             &[(KEEP_HOURLY, "0"), (KEEP_DAILY, "0")],
         ] {
-            assert_eq!(history_of_flags(&flags(pairs)), read(pairs).unwrap());
+            assert_eq!(
+                tiered_retention_from_flags(&flags(pairs)),
+                read(pairs).unwrap()
+            );
         }
         for wrong in ["", "-1", "101", "a day", "1.5"] {
             let problem = read(&[(KEEP_DAILY, wrong)]).unwrap_err().to_string();

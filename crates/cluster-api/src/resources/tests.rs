@@ -4,7 +4,7 @@ use super::*;
 use serde_json::{Value, json};
 
 #[test]
-fn what_another_version_wrote_is_read_as_far_as_it_is_known() {
+fn reads_status_from_other_versions() {
     let newer =
         json!({"member": "Observer", "more": {"x": 1}, "lastVerified": {"name": "n", "more": 1}});
     let status: NodeBackupStatus = serde_json::from_value(newer).unwrap();
@@ -15,9 +15,9 @@ fn what_another_version_wrote_is_read_as_far_as_it_is_known() {
 }
 
 #[test]
-fn the_definitions_have_the_names_and_rules_of_the_published_ones() {
+fn crds_match_upstream() {
     let [backup, request, ..] =
-        crds(Group::OpenShift).map(|definition| serde_json::to_value(definition).unwrap());
+        crds(ApiGroup::OpenShift).map(|definition| serde_json::to_value(definition).unwrap());
     let pointer = |value: &Value, path: &str| value.pointer(path).cloned().unwrap_or_default();
     assert_eq!(backup["metadata"]["name"], "backups.config.openshift.io");
     assert_eq!(backup["spec"]["scope"], "Cluster");
@@ -46,8 +46,8 @@ fn the_definitions_have_the_names_and_rules_of_the_published_ones() {
 }
 
 #[test]
-fn our_own_group_has_the_same_resources() {
-    let own = crds(Group::Lifeboat);
+fn both_groups_have_the_same_resources() {
+    let own = crds(ApiGroup::Lifeboat);
     let names = own.each_ref().map(|own| own.metadata.name.as_deref());
     assert_eq!(
         names,
@@ -58,7 +58,7 @@ fn our_own_group_has_the_same_resources() {
             Some("offsitetargets.lifeboat.etcd.io"),
         ]
     );
-    for (own, openshift) in own.into_iter().zip(crds(Group::OpenShift)) {
+    for (own, openshift) in own.into_iter().zip(crds(ApiGroup::OpenShift)) {
         assert_eq!(own.spec.group, "lifeboat.etcd.io");
         assert_eq!(own.spec.versions, openshift.spec.versions);
         assert_eq!(own.spec.names, openshift.spec.names);

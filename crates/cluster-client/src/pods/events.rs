@@ -3,7 +3,7 @@
 use k8s_openapi::api::core::v1::{ContainerState, Event, Pod};
 
 /// Fills in the missing message of each waiting container from its pod's newest warning event.
-pub(crate) fn explain(pods: &mut [Pod], mut events: Vec<Event>) {
+pub(crate) fn fill_waiting_messages(pods: &mut [Pod], mut events: Vec<Event>) {
     events.sort_by_key(|event| {
         let last = event.last_timestamp.as_ref().map(|time| time.0);
         last.or(event.event_time.as_ref().map(|time| time.0))

@@ -2,7 +2,7 @@
 //! the cluster's RBAC decides who can run it.
 
 use crate::error::{ApiError, api_error_message};
-use crate::names::REPOSITORY;
+use crate::names::HOST_BACKUP_DIR;
 use crate::pods::remote_process::RemoteProcess;
 use crate::pods::servers;
 use crate::pods::servers::ServerPod;
@@ -51,8 +51,8 @@ impl BackupOnNode {
     /// The directory in the pod of the node's backup server.
     pub fn directory(&self) -> String {
         match &self.etcd {
-            Some(etcd) => format!("{REPOSITORY}/{etcd}"),
-            None => REPOSITORY.into(),
+            Some(etcd) => format!("{HOST_BACKUP_DIR}/{etcd}"),
+            None => HOST_BACKUP_DIR.into(),
         }
     }
 }
@@ -72,7 +72,7 @@ pub enum ExecError {
     PodLookup(ApiError),
     #[error(
         "no backup server is running on node {0}; to access its backups, log in to the node and \
-         look in {REPOSITORY}"
+         look in {HOST_BACKUP_DIR}"
     )]
     NoServer(String),
     #[error(transparent)]
@@ -110,7 +110,7 @@ impl Unsupported {
 
 /// Finds the pod of the node's backup server.
 pub async fn find(client: &Client, node: &str) -> Result<ServerPod, ExecError> {
-    let looking = servers::on_node(client, node);
+    let looking = servers::find_server_pod(client, node);
     let found = tokio::time::timeout(ANSWER_WITHIN, looking)
         .await
         .map_err(|_| ExecError::ApiServerTimeout)?

@@ -30,21 +30,21 @@ const REMEDIES: [(&str, &str); 7] = [
         "exceeded quota",
         "increase or delete the namespace's ResourceQuota",
     ),
-    ("ErrImage", PUSH),
-    ("ImagePullBackOff", PUSH),
+    ("ErrImage", IMAGE_PULL_REMEDY),
+    ("ImagePullBackOff", IMAGE_PULL_REMEDY),
 ];
-const PUSH: &str = "push the image to a registry that the nodes can pull from, or regenerate the manifests with a \
+const IMAGE_PULL_REMEDY: &str = "push the image to a registry that the nodes can pull from, or regenerate the manifests with a \
  different --image and apply them";
 
 /// Phrases after which admission lists every pod field and constraint, which is cut off.
-const BEFORE_A_LIST: [&str; 2] = ["security context constraint", "violates PodSecurity"];
+const TRUNCATE_AFTER: [&str; 2] = ["security context constraint", "violates PodSecurity"];
 
 /// Appends a remedy to a pod problem. Returns `None` if no remedy is known.
 pub(crate) fn with_remedy(problem: &str) -> Option<String> {
     let mut known = REMEDIES.iter();
     let (words, remedy) = known.find(|(words, _)| problem.contains(words))?;
     let (before, after) = problem.split_once(words)?;
-    let after = match BEFORE_A_LIST.contains(words) {
+    let after = match TRUNCATE_AFTER.contains(words) {
         true => after.split(": ").next().unwrap_or_default(),
         false => after.trim_end_matches('.'),
     };
@@ -57,7 +57,7 @@ pub fn server_problem(node: &str, pods: &[Arc<Pod>], refused: Option<&str>) -> O
     let mut own = pods
         .iter()
         .filter(|pod| pod.labels().get("app").is_some_and(|app| app == SERVER_APP))
-        .filter(|pod| is_for(pod, node))
+        .filter(|pod| targets_node(pod, node))
         .peekable();
     if own.peek().is_none() {
         let why = refused.map(|why| format!(": {why}")).unwrap_or_default();
@@ -69,7 +69,7 @@ pub fn server_problem(node: &str, pods: &[Arc<Pod>], refused: Option<&str>) -> O
 }
 
 /// Returns whether a DaemonSet pod targets this node, even if it is not scheduled yet.
-fn is_for(pod: &Pod, node: &str) -> bool {
+fn targets_node(pod: &Pod, node: &str) -> bool {
     let Some(spec) = &pod.spec else {
         return false;
     };
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn what_to_do_stands_beside_the_reason_and_not_after_pages_of_details() {
+    fn remedy_replaces_verbose_admission_details() {
         for (problem, expected) in [
             (
                 r#"pods "a" is forbidden: unable to validate against any security context constraint: [provider "anyuid": Forbidden: not usable by user or serviceaccount, spec.volumes[0]: Invalid value: "hostPath"]"#,
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_with_a_pod_is_told_in_its_own_words() {
+    fn pod_problem_quotes_pod_status() {
         let container = |state: Value, last: Value| json!([{"name": "c", "image": "", "imageID": "", "ready": false, "restartCount": 0, "state": state, "lastState": last}]);
         let died =
             json!({"terminated": {"exitCode": 2, "reason": "Error", "message": "error: no\n"}});

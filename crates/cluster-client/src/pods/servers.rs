@@ -9,8 +9,8 @@ use crate::lenient;
 use crate::lenient::Lenient;
 use crate::names::volume_set_name;
 use crate::names::{
-    DAEMON_SET, ETCD_POD_LABELS, ETCD_POD_NAMESPACE, SERVER_APP, SERVER_CONTAINER,
-    SERVER_CONTAINER_ON_OPENSHIFT, VOLUME_CONTAINER,
+    ETCD_POD_LABELS, ETCD_POD_NAMESPACE, SERVER_APP, SERVER_CONTAINER,
+    SERVER_CONTAINER_ON_OPENSHIFT, SERVER_DAEMON_SET, VOLUME_CONTAINER,
 };
 use cluster_api::resources::NodeBackup;
 use k8s_openapi::api::apps::v1::DaemonSet;
@@ -29,7 +29,7 @@ pub struct ServerPod {
 }
 
 /// Finds the running backup server on a node.
-pub async fn on_node(client: &Client, node: &str) -> Result<Option<ServerPod>, ApiError> {
+pub async fn find_server_pod(client: &Client, node: &str) -> Result<Option<ServerPod>, ApiError> {
     let of_servers = ListParams::default().labels(&format!("app={SERVER_APP}"));
     let namespace = read_namespace(client)
         .await
@@ -45,21 +45,24 @@ pub async fn on_node(client: &Client, node: &str) -> Result<Option<ServerPod>, A
         .map_err(failed("backup server DaemonSets"))?;
     let owners: Vec<_> = sets
         .iter()
-        .filter(|set| set.name_any().starts_with(DAEMON_SET))
+        .filter(|set| set.name_any().starts_with(SERVER_DAEMON_SET))
         .filter_map(ResourceExt::uid)
         .collect();
     let pods: Api<Lenient<Pod>> = Api::namespaced(client.clone(), namespace);
     let (pods, _) = lenient::list(&pods, &of_servers)
         .await
         .map_err(failed("backup server pods"))?;
-    if let Some(pod) = pods.iter().find(|pod| serves(pod, node, &owners)) {
+    if let Some(pod) = pods
+        .iter()
+        .find(|pod| is_running_server(pod, node, &owners))
+    {
         return Ok(Some(ServerPod {
             namespace: namespace.into(),
             name: pod.name_any(),
             container: server_container(pod),
         }));
     }
-    beside_etcd(client, node).await
+    find_sidecar(client, node).await
 }
 
 fn server_container(pod: &Pod) -> &'static str {
@@ -72,7 +75,7 @@ fn server_container(pod: &Pod) -> &'static str {
 }
 
 /// Finds the sidecar in a node's etcd static pod. Returns `None` if listing pods is forbidden.
-async fn beside_etcd(client: &Client, node: &str) -> Result<Option<ServerPod>, ApiError> {
+async fn find_sidecar(client: &Client, node: &str) -> Result<Option<ServerPod>, ApiError> {
     let pods: Api<Lenient<Pod>> = Api::namespaced(client.clone(), ETCD_POD_NAMESPACE);
     let of_etcd = ListParams::default().labels(ETCD_POD_LABELS);
     let pods = match lenient::list(&pods, &of_etcd).await {
@@ -83,7 +86,7 @@ async fn beside_etcd(client: &Client, node: &str) -> Result<Option<ServerPod>, A
             return Err(ApiError::new(&action, &error));
         }
     };
-    let found = pods.iter().find(|pod| is_beside_etcd(pod, node));
+    let found = pods.iter().find(|pod| has_sidecar(pod, node));
     Ok(found.map(|pod| ServerPod {
         namespace: ETCD_POD_NAMESPACE.into(),
         name: pod.name_any(),
@@ -93,7 +96,7 @@ async fn beside_etcd(client: &Client, node: &str) -> Result<Option<ServerPod>, A
 
 /// Returns whether a pod is this node's static pod and has a backup server sidecar. Only a kubelet
 /// can create a pod with this annotation and owner.
-fn is_beside_etcd(pod: &Pod, node: &str) -> bool {
+fn has_sidecar(pod: &Pod, node: &str) -> bool {
     let spec = pod.spec.clone().unwrap_or_default();
     let is_of_node = |owner: &OwnerReference| owner.kind == "Node" && owner.name == node;
     spec.node_name.as_deref() == Some(node)
@@ -108,7 +111,7 @@ fn is_beside_etcd(pod: &Pod, node: &str) -> bool {
 }
 
 /// Finds a node's volume pod, if it is ready.
-pub async fn of_volume(
+pub async fn find_volume_pod(
     client: &Client,
     namespace: &str,
     node: &str,
@@ -138,7 +141,7 @@ pub async fn of_volume(
 }
 
 /// Returns whether a pod is running on `node` and belongs to one of the `owners` DaemonSets.
-fn serves(pod: &Pod, node: &str, owners: &[String]) -> bool {
+fn is_running_server(pod: &Pod, node: &str, owners: &[String]) -> bool {
     let pod_node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref());
     let phase = pod
         .status
@@ -153,7 +156,7 @@ fn serves(pod: &Pod, node: &str, owners: &[String]) -> bool {
 }
 
 /// Returns the nodes that have a `NodeBackup`, ordered by their latest backup, newest first.
-pub async fn nodes(client: &Client) -> Result<Vec<String>, ApiError> {
+pub async fn list_backup_nodes(client: &Client) -> Result<Vec<String>, ApiError> {
     let all: Api<Lenient<NodeBackup>> = Api::all(client.clone());
     let (mut all, _) = match lenient::list(&all, &ListParams::default()).await {
         // The CRD is not installed.
@@ -185,7 +188,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn only_the_static_pod_of_the_node_itself_is_beside_its_etcd() {
+    fn sidecar_must_be_in_own_static_pod() {
         let pod = |annotation: &str, owner: &str, node: &str, container: &str| -> Pod {
             serde_json::from_value(json!({
                 "metadata": {
@@ -198,22 +201,19 @@ mod tests {
             .unwrap()
         };
         let mirror = "kubernetes.io/config.mirror";
-        assert!(is_beside_etcd(
-            &pod(mirror, "a", "a", SERVER_CONTAINER),
-            "a"
-        ));
+        assert!(has_sidecar(&pod(mirror, "a", "a", SERVER_CONTAINER), "a"));
         for other in [
             pod("x", "a", "a", SERVER_CONTAINER),
             pod(mirror, "b", "a", SERVER_CONTAINER),
             pod(mirror, "a", "b", SERVER_CONTAINER),
             pod(mirror, "a", "a", "x"),
         ] {
-            assert!(!is_beside_etcd(&other, "a"));
+            assert!(!has_sidecar(&other, "a"));
         }
     }
 
     #[test]
-    fn a_pod_that_only_looks_like_a_backup_server_is_none() {
+    fn impostor_pods_are_rejected() {
         let pod = |owner: serde_json::Value| -> Pod {
             serde_json::from_value(json!({
                 "metadata": {"name": "p", "labels": {"app": SERVER_APP}, "ownerReferences": [owner]},
@@ -224,14 +224,18 @@ mod tests {
         };
         let owner = |kind: &str, uid: &str, controller: bool| json!({"apiVersion": "apps/v1", "kind": kind, "name": "x", "uid": uid, "controller": controller});
         let ours = ["1".to_string()];
-        assert!(serves(&pod(owner("DaemonSet", "1", true)), "a", &ours));
+        assert!(is_running_server(
+            &pod(owner("DaemonSet", "1", true)),
+            "a",
+            &ours
+        ));
         for (other, node) in [
             (owner("DaemonSet", "2", true), "a"),
             (owner("ReplicaSet", "1", true), "a"),
             (owner("DaemonSet", "1", false), "a"),
             (owner("DaemonSet", "1", true), "b"),
         ] {
-            assert!(!serves(&pod(other), node, &ours));
+            assert!(!is_running_server(&pod(other), node, &ours));
         }
     }
 }

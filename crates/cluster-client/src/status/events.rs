@@ -9,14 +9,14 @@ use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
 
 /// The API server limits the size of a note.
-const NOTE_BYTES: usize = 1000;
+const MAX_NOTE_BYTES: usize = 1000;
 /// Maximum number of events to remember for counting repeats.
-const MAX_COUNTED: usize = 256;
+const MAX_RECORDERS: usize = 256;
 
 type ObjectAndReason = (String, &'static str);
 
 /// Publishes events and counts repeated ones.
-pub struct Events {
+pub struct EventPublisher {
     client: Client,
     reporter: Reporter,
     action: &'static str,
@@ -25,7 +25,7 @@ pub struct Events {
     published: Mutex<HashMap<ObjectAndReason, (String, Recorder)>>,
 }
 
-impl Events {
+impl EventPublisher {
     /// Creates a publisher for the controller named `who`.
     #[must_use]
     pub fn new(client: &Client, who: &str, instance: &str, action: &'static str) -> Self {
@@ -33,7 +33,7 @@ impl Events {
             controller: who.into(),
             instance: Some(instance.into()),
         };
-        Events {
+        EventPublisher {
             client: client.clone(),
             reporter,
             action,
@@ -47,7 +47,7 @@ impl Events {
             .published
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        if published.len() >= MAX_COUNTED {
+        if published.len() >= MAX_RECORDERS {
             published.clear();
         }
         let key = (object.name.clone().unwrap_or_default(), reason.name());
@@ -77,7 +77,7 @@ impl Events {
         reason: StatusReason,
         note: &str,
     ) {
-        let mut end = note.len().min(NOTE_BYTES);
+        let mut end = note.len().min(MAX_NOTE_BYTES);
         while !note.is_char_boundary(end) {
             end -= 1;
         }

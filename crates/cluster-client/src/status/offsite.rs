@@ -5,10 +5,10 @@ use jiff::{SignedDuration, Timestamp};
 use text::shell::ShellCommand;
 
 /// A private key that has not been used for this long may have been lost.
-const PROVE_KEY_EACH: SignedDuration = SignedDuration::from_hours(180 * 24);
+const KEY_TEST_INTERVAL: SignedDuration = SignedDuration::from_hours(180 * 24);
 
 /// Returns a problem if a node's off-site backups are stale.
-pub(crate) fn stale(node: &str, copies: &OffsiteStatus, now: Timestamp) -> Option<String> {
+pub(crate) fn stale_problem(node: &str, copies: &OffsiteStatus, now: Timestamp) -> Option<String> {
     let stale_at: Timestamp = copies.stale_at.as_ref()?.parse().ok()?;
     if stale_at > now {
         return None;
@@ -27,7 +27,7 @@ pub(crate) fn stale(node: &str, copies: &OffsiteStatus, now: Timestamp) -> Optio
 
 /// Returns a warning if some off-site backups are not restorable. It is not a problem for the
 /// cluster's state, because later backups are.
-pub(crate) fn lost(node: &str, copies: &OffsiteStatus) -> Option<String> {
+pub(crate) fn unrestorable_warning(node: &str, copies: &OffsiteStatus) -> Option<String> {
     let lost = copies.lost.as_ref()?;
     Some(format!(
         "{node}: {}: {lost}; run `{}` to see which backups are restorable",
@@ -38,7 +38,7 @@ pub(crate) fn lost(node: &str, copies: &OffsiteStatus) -> Option<String> {
 
 /// Returns a warning if another server uploads under this node's name. Their backups would be
 /// indistinguishable during a recovery.
-pub(crate) fn other_server(node: &str, copies: &OffsiteStatus) -> Option<String> {
+pub(crate) fn duplicate_uploader_warning(node: &str, copies: &OffsiteStatus) -> Option<String> {
     let newest = copies.other_server.as_ref()?;
     Some(format!(
         "{node}: another backup server is uploading to {} under the same node name (most recent \
@@ -49,7 +49,7 @@ pub(crate) fn other_server(node: &str, copies: &OffsiteStatus) -> Option<String>
 }
 
 /// Returns a reminder to test the private key, unless it was tested recently.
-pub(crate) fn untried_key<'c>(
+pub(crate) fn untested_key_warning<'c>(
     copies: impl IntoIterator<Item = &'c OffsiteStatus>,
     now: Timestamp,
 ) -> Option<String> {
@@ -61,7 +61,7 @@ pub(crate) fn untried_key<'c>(
         newest = newest.max(proven.and_then(|time| time.parse().ok()));
     }
     let url = url?;
-    if newest.is_some_and(|newest| now.duration_since(newest) < PROVE_KEY_EACH) {
+    if newest.is_some_and(|newest| now.duration_since(newest) < KEY_TEST_INTERVAL) {
         return None;
     }
     let since = match newest {
@@ -82,7 +82,7 @@ mod tests {
     use super::*;
     use cluster_api::resources::OffsiteCopy;
 
-    fn copies(stale_at: &str, decrypted_at: Option<&str>) -> OffsiteStatus {
+    fn offsite_status(stale_at: &str, decrypted_at: Option<&str>) -> OffsiteStatus {
         OffsiteStatus {
             url: "s3://backups".into(),
             last_copied: Some(OffsiteCopy::default()),
@@ -93,28 +93,28 @@ mod tests {
     }
 
     #[test]
-    fn copies_are_stale_by_the_time_that_the_node_has_named() {
-        let copies = copies("2026-11-22T05:00:00Z", None);
-        let at = |now: &str| stale("node-1", &copies, now.parse().unwrap());
+    fn offsite_backups_are_stale_at_reported_time() {
+        let copies = offsite_status("2026-11-22T05:00:00Z", None);
+        let at = |now: &str| stale_problem("node-1", &copies, now.parse().unwrap());
         assert_eq!(at("2026-11-22T04:59:59Z"), None);
         assert!(at("2026-11-22T05:00:00Z").unwrap().starts_with("node-1: "));
     }
 
     #[test]
-    fn copies_that_cannot_come_back_are_named_with_the_command_that_shows_the_others() {
-        let mut copies = copies("", None);
-        assert_eq!(lost("node-1", &copies), None);
+    fn unrestorable_warning_suggests_list_command() {
+        let mut copies = offsite_status("", None);
+        assert_eq!(unrestorable_warning("node-1", &copies), None);
         copies.lost = Some("2 backups are not restorable".into());
-        let said = lost("node-1", &copies).unwrap();
+        let said = unrestorable_warning("node-1", &copies).unwrap();
         assert!(said.starts_with("node-1: ") && said.contains("offsite list s3://backups"));
     }
 
     #[test]
-    fn a_key_that_nobody_has_tried_for_half_a_year_is_named() {
+    fn warns_about_key_untested_for_six_months() {
         let now = "2026-11-22T05:00:00Z".parse().unwrap();
         let tried = |times: &[Option<&str>]| {
-            let all: Vec<_> = times.iter().map(|at| copies("", *at)).collect();
-            untried_key(&all, now)
+            let all: Vec<_> = times.iter().map(|at| offsite_status("", *at)).collect();
+            untested_key_warning(&all, now)
         };
         assert!(tried(&[None]).unwrap().contains("not been tested yet"));
         let old = Some("2026-05-01T00:00:00Z");

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use text::shell::ShellCommand;
 
 /// Allows time for a failover and for clock skew.
-pub(super) const OPERATOR_RENEWS_WITHIN: SignedDuration = SignedDuration::from_secs(60);
+pub(super) const MAX_LEASE_AGE: SignedDuration = SignedDuration::from_secs(60);
 
-pub(super) struct Operator {
+pub(super) struct OperatorHealth {
     /// When the Lease was last renewed, if ever.
     pub(super) renewed_at: Option<Timestamp>,
     /// `None` if reading the Deployment is forbidden, and `Some(None)` if it does not exist.
@@ -20,19 +20,19 @@ pub(super) struct Operator {
     pub(super) namespace: String,
 }
 
-impl Operator {
+impl OperatorHealth {
     /// Returns whether the operator has never run, in which case its objects cannot exist yet.
-    pub(super) fn is_new(&self) -> bool {
+    pub(super) fn has_never_run(&self) -> bool {
         self.renewed_at.is_none()
     }
 
     /// Returns the operator's problem if its Lease has not been renewed recently.
     pub(super) fn problem(&self, pods: &[Arc<Pod>], now: Timestamp) -> Option<String> {
-        let is_recent = |at: Timestamp| now.duration_since(at) < OPERATOR_RENEWS_WITHIN;
+        let is_recent = |at: Timestamp| now.duration_since(at) < MAX_LEASE_AGE;
         if self.renewed_at.is_some_and(is_recent) {
             return None;
         }
-        if self.is_new() && matches!(self.deployment, Some(None)) {
+        if self.has_never_run() && matches!(self.deployment, Some(None)) {
             return Some(format!(
                 "the operator is not installed: Deployment {OPERATOR_APP} not found in \
                  namespace {}. To install it, apply the output of `etcd-lifeboat manifests`",
@@ -40,7 +40,7 @@ impl Operator {
             ));
         }
         let why = self.reason(pods);
-        let effect = if self.is_new() {
+        let effect = if self.has_never_run() {
             "Scheduled backups will not start until the operator is running"
         } else {
             "Backup servers that are already running will continue to take backups, but changes \
@@ -88,8 +88,8 @@ mod tests {
     use super::*;
     use serde_json::{Value, json};
 
-    fn operator(renewed_at: Option<Timestamp>, deployment: Option<Value>) -> Operator {
-        Operator {
+    fn operator(renewed_at: Option<Timestamp>, deployment: Option<Value>) -> OperatorHealth {
+        OperatorHealth {
             renewed_at,
             deployment: Some(deployment.map(|one| serde_json::from_value(one).unwrap())),
             namespace: "etcd-lifeboat".into(),
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn an_operator_that_does_not_work_is_reported_with_the_reason() {
+    fn unavailable_operator_is_reported_with_cause() {
         let now: Timestamp = "2026-11-22T03:00:00Z".parse().unwrap();
         let ago = |seconds: i64| Some(now - SignedDuration::from_secs(seconds));
         let installed = || Some(json!({"spec": {"replicas": 2, "selector": {}, "template": {}}}));

@@ -8,7 +8,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 
 /// The outcome of an `EtcdBackup`. The names match upstream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Outcome {
+pub enum RequestOutcome {
     /// The request is waiting or running.
     Pending,
     Completed,
@@ -17,42 +17,42 @@ pub enum Outcome {
     Skipped,
 }
 
-impl Outcome {
+impl RequestOutcome {
     /// Returns the value used as the condition type, condition reason and event reason.
     #[must_use]
     pub fn reason(self) -> StatusReason {
         match self {
-            Outcome::Pending => StatusReason::BackupPending,
-            Outcome::Completed => StatusReason::BackupCompleted,
-            Outcome::Failed => StatusReason::BackupFailed,
-            Outcome::Skipped => StatusReason::BackupSkipped,
+            RequestOutcome::Pending => StatusReason::BackupPending,
+            RequestOutcome::Completed => StatusReason::BackupCompleted,
+            RequestOutcome::Failed => StatusReason::BackupFailed,
+            RequestOutcome::Skipped => StatusReason::BackupSkipped,
         }
     }
 
-    pub const ALL: [Outcome; 4] = [
-        Outcome::Pending,
-        Outcome::Completed,
-        Outcome::Failed,
-        Outcome::Skipped,
+    pub const ALL: [RequestOutcome; 4] = [
+        RequestOutcome::Pending,
+        RequestOutcome::Completed,
+        RequestOutcome::Failed,
+        RequestOutcome::Skipped,
     ];
 }
 
 #[must_use]
-pub fn outcome(request: &EtcdBackup) -> Option<(Outcome, Condition)> {
+pub fn current_outcome(request: &EtcdBackup) -> Option<(RequestOutcome, Condition)> {
     let conditions = &request.status.as_ref()?.conditions;
     let holds = conditions
         .iter()
         .find(|condition| condition.status == "True")?;
-    let outcome = Outcome::ALL
+    let outcome = RequestOutcome::ALL
         .into_iter()
         .find(|outcome| outcome.reason().name() == holds.type_)?;
     Some((outcome, holds.clone()))
 }
 
 /// Returns the conditions for a new outcome. Its condition is true, and all others become false.
-pub fn conditions(
+pub fn conditions_for_outcome(
     before: &[Condition],
-    outcome: Outcome,
+    outcome: RequestOutcome,
     message: &str,
     generation: Option<i64>,
 ) -> Vec<Condition> {
@@ -90,9 +90,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_condition_holds_at_a_time() {
-        let pending = conditions(&[], Outcome::Pending, "waits", Some(1));
-        let done = conditions(&pending, Outcome::Completed, "made", Some(1));
+    fn only_one_condition_is_true() {
+        let pending = conditions_for_outcome(&[], RequestOutcome::Pending, "waits", Some(1));
+        let done = conditions_for_outcome(&pending, RequestOutcome::Completed, "made", Some(1));
         let held: Vec<_> = done
             .iter()
             .map(|condition| (condition.type_.as_str(), condition.status.as_str()))

@@ -1,25 +1,25 @@
 //! Builds a per-node overview of a cluster's backups from its `NodeBackup`s and `Backup`s.
 
-use crate::api_group::{ignored, read_group};
+use crate::api_group::{list_ignored_objects, read_group};
 use crate::cluster_info;
 use crate::cluster_info::ClusterInfo;
-use crate::crd_schema::ApiProblems;
+use crate::crd_schema::CrdProblems;
 use crate::lease;
 use crate::legacy_crds;
 use crate::lenient;
 use crate::lenient::Lenient;
-use crate::names::ROLES;
+use crate::names::CONTROL_PLANE_ROLE_LABELS;
 use crate::names::{OPERATOR_APP, SERVER_APP};
 use crate::node_backups::{creation_time, estimate_newest_seen_at};
 use crate::operator_namespace;
-use crate::pods::events::explain;
+use crate::pods::events::fill_waiting_messages;
 use crate::pods::problems::{server_problem, with_remedy};
-use crate::status::operator_problem::Operator;
+use crate::status::operator_problem::OperatorHealth;
 use crate::status::upgrade;
 use crate::status::write_check::EtcdWrites;
 use cluster_api::annotations::placement::has_server_pods;
 use cluster_api::conditions::StatusReason;
-use cluster_api::freshness::{NodeView, Verdict, judge};
+use cluster_api::freshness::{NodeFreshness, NodeObservation, evaluate_node};
 use cluster_api::resources::{
     Backup, DEFAULT_BACKUP, FormerClusterStatus, HistoryStatus, NodeBackup, NodeBackupEntry,
     NodeMember, OffsiteStatus, OtherEtcdStatus, UpgradeStatus, VolumeStatus,
@@ -45,7 +45,7 @@ const NO_CONTROL_PLANE_NODE: &str = "cannot schedule backup servers: no node has
 
 /// The state of a cluster's backups. Scripts depend on its JSON format.
 #[derive(Debug, Clone, Serialize)]
-pub struct Overview {
+pub struct ClusterOverview {
     /// Whether no node is stale and there is no problem.
     pub ok: bool,
     /// Cluster-wide problems.
@@ -60,7 +60,7 @@ pub struct Overview {
     pub nodes: Vec<NodeOverview>,
 }
 
-impl Overview {
+impl ClusterOverview {
     /// Adds whether etcd accepts writes. Refused writes are listed first, because they cause other
     /// problems.
     #[must_use]
@@ -108,12 +108,15 @@ pub struct NodeOverview {
     pub other_etcds: Vec<OtherEtcdStatus>,
 }
 
-pub async fn read_overview(client: &Client, now: Timestamp) -> Result<Overview, kube::Error> {
+pub async fn read_overview(
+    client: &Client,
+    now: Timestamp,
+) -> Result<ClusterOverview, kube::Error> {
     let info = none_if_forbidden(cluster_info::read_cluster_info(client).await)?;
     if info.as_ref().is_some_and(|info| info.external) {
-        return Ok(Overview {
+        return Ok(ClusterOverview {
             ok: false,
-            problems: vec![cluster_info::EXTERNAL_CONTROL_PLANE.into()],
+            problems: vec![cluster_info::EXTERNAL_CONTROL_PLANE_MESSAGE.into()],
             warnings: Vec::new(),
             etcd_writes: None,
             nodes: Vec::new(),
@@ -124,7 +127,7 @@ pub async fn read_overview(client: &Client, now: Timestamp) -> Result<Overview, 
     let home = operator_namespace::read(client, is_openshift).await?;
     let second = home
         .waiting
-        .map(|waiting| operator_namespace::second_operator(home.namespace, waiting));
+        .map(|waiting| operator_namespace::second_operator_message(home.namespace, waiting));
     let mut overview = read_objects(client, info).await?.overview(now);
     overview.ok &= second.is_none();
     overview.problems.extend(second);
@@ -137,27 +140,30 @@ pub async fn read_overview(client: &Client, now: Timestamp) -> Result<Overview, 
 }
 
 /// The API objects from which the overview is built.
-struct Objects {
+struct OverviewInputs {
     nodes: Vec<PartialObjectMeta<Node>>,
     reports: BTreeMap<String, NodeBackup>,
     backups: Vec<Backup>,
     /// The operator and backup server pods, or `None` if listing them is forbidden.
     pods: Option<Vec<Arc<Pod>>>,
     /// `None` if reading the Lease is forbidden.
-    operator: Option<Operator>,
+    operator: Option<OperatorHealth>,
     /// Why the most recent backup server pod was rejected, if one was.
     refused: Option<String>,
     /// Messages about unreadable or ignored objects.
     unreadable: Vec<String>,
-    api_problems: ApiProblems,
+    api_problems: CrdProblems,
 }
 
-async fn read_objects(client: &Client, info: Option<ClusterInfo>) -> Result<Objects, kube::Error> {
+async fn read_objects(
+    client: &Client,
+    info: Option<ClusterInfo>,
+) -> Result<OverviewInputs, kube::Error> {
     let api_problems = info.as_ref().map(|info| info.api_problems.clone());
     let (operator, refused) = match &info {
         Some(info) => (
             read_operator(client, &info.namespace).await?,
-            refused_server(client, &info.namespace).await?,
+            last_pod_rejection(client, &info.namespace).await?,
         ),
         None => (None, None),
     };
@@ -170,7 +176,7 @@ async fn read_objects(client: &Client, info: Option<ClusterInfo>) -> Result<Obje
         Some(info) => info.group,
         None => read_group(client).await?,
     };
-    let ignored = ignored(client, group).await.into_iter();
+    let ignored = list_ignored_objects(client, group).await.into_iter();
     unreadable.extend(ignored.map(|ignored| ignored.problem));
     let backups: Api<Lenient<Backup>> = Api::all_with(client.clone(), &group);
     let backups = empty_if_not_found(lenient::list(&backups, &all).await, &mut unreadable)?;
@@ -187,9 +193,9 @@ async fn read_objects(client: &Client, info: Option<ClusterInfo>) -> Result<Obje
     if let Some((pods, _)) = &mut pods
         && let Some((events, _)) = none_if_forbidden(lenient::list(&events, &warnings).await)?
     {
-        explain(pods, events);
+        fill_waiting_messages(pods, events);
     }
-    Ok(Objects {
+    Ok(OverviewInputs {
         nodes,
         reports: reports
             .into_iter()
@@ -204,12 +210,15 @@ async fn read_objects(client: &Client, info: Option<ClusterInfo>) -> Result<Obje
     })
 }
 
-async fn read_operator(client: &Client, namespace: &str) -> Result<Option<Operator>, kube::Error> {
+async fn read_operator(
+    client: &Client,
+    namespace: &str,
+) -> Result<Option<OperatorHealth>, kube::Error> {
     let Some(renewed_at) = none_if_forbidden(lease::renewed_at(client, namespace).await)? else {
         return Ok(None);
     };
     let deployments: Api<Deployment> = Api::namespaced(client.clone(), namespace);
-    Ok(Some(Operator {
+    Ok(Some(OperatorHealth {
         renewed_at,
         deployment: none_if_forbidden(deployments.get_opt(OPERATOR_APP).await)?,
         namespace: namespace.into(),
@@ -217,7 +226,10 @@ async fn read_operator(client: &Client, namespace: &str) -> Result<Option<Operat
 }
 
 /// Returns why a backup server pod was last rejected. A DaemonSet reports this only in events.
-async fn refused_server(client: &Client, namespace: &str) -> Result<Option<String>, kube::Error> {
+async fn last_pod_rejection(
+    client: &Client,
+    namespace: &str,
+) -> Result<Option<String>, kube::Error> {
     let events: Api<Lenient<Event>> = Api::namespaced(client.clone(), namespace);
     let refusals = "involvedObject.kind=DaemonSet,reason=FailedCreate";
     let listed = lenient::list(&events, &ListParams::default().fields(refusals)).await;
@@ -229,14 +241,14 @@ async fn refused_server(client: &Client, namespace: &str) -> Result<Option<Strin
     Ok(newest.and_then(|event| event.message.clone()))
 }
 
-impl Objects {
+impl OverviewInputs {
     fn default_backup(&self) -> Option<&Backup> {
         self.backups
             .iter()
             .find(|backup| backup.name_any() == DEFAULT_BACKUP)
     }
 
-    fn overview(&self, now: Timestamp) -> Overview {
+    fn overview(&self, now: Timestamp) -> ClusterOverview {
         let mut problems = self.problems(now);
         let nodes = self.rows(now);
         if nodes.iter().all(|row| row.state == "not-applicable") {
@@ -256,24 +268,24 @@ impl Objects {
         let copies = || nodes.iter().filter_map(|row| row.offsite.as_ref());
         let stale = nodes.iter().filter_map(|row| {
             let offsite = row.offsite.as_ref()?;
-            crate::status::offsite::stale(&row.node, offsite, now)
+            crate::status::offsite::stale_problem(&row.node, offsite, now)
         });
         problems.extend(stale);
         let lost = nodes.iter().filter_map(|row| {
             let offsite = row.offsite.as_ref()?;
             Some([
-                crate::status::offsite::lost(&row.node, offsite),
-                crate::status::offsite::other_server(&row.node, offsite),
+                crate::status::offsite::unrestorable_warning(&row.node, offsite),
+                crate::status::offsite::duplicate_uploader_warning(&row.node, offsite),
             ])
         });
         let upgrades = nodes.iter().filter_map(|row| row.next_upgrade.as_ref());
         let warnings = lost
             .flatten()
             .flatten()
-            .chain(crate::status::offsite::untried_key(copies(), now))
-            .chain(upgrade::blocked(upgrades, now))
+            .chain(crate::status::offsite::untested_key_warning(copies(), now))
+            .chain(upgrade::blocked_warning(upgrades, now))
             .collect();
-        Overview {
+        ClusterOverview {
             ok: problems.is_empty() && nodes.iter().all(|row| row.state != "stale"),
             problems,
             warnings,
@@ -289,7 +301,10 @@ impl Objects {
         match self.default_backup() {
             Some(backup) => problems.extend(outdated_evaluation(backup, now)),
             // The operator creates it when it first runs.
-            None if self.operator.as_ref().is_some_and(Operator::is_new) => {}
+            None if self
+                .operator
+                .as_ref()
+                .is_some_and(OperatorHealth::has_never_run) => {}
             None => problems.push(
                 "Backup/default does not exist, so scheduled backups to the nodes' local \
                  disks are disabled; create a Backup named default to enable them"
@@ -308,7 +323,7 @@ impl Objects {
         let servers_run = default.is_some_and(|backup| has_server_pods(backup.annotations()));
         let valid = default
             .and_then(|backup| validate(DEFAULT_BACKUP, &backup.spec).ok())
-            .unwrap_or_else(ValidBackup::of_servers);
+            .unwrap_or_else(ValidBackup::for_default_backup);
         let zone = TimeZone::get(&valid.time_zone).unwrap_or(TimeZone::UTC);
         let schedule = Schedule::parse(&valid.schedule).ok();
         let since = default.map_or(Timestamp::UNIX_EPOCH, |backup| {
@@ -317,13 +332,15 @@ impl Objects {
         let mut rows = Vec::new();
         for node in &self.nodes {
             let name = node.name_any();
-            let has_role = ROLES.iter().any(|role| node.labels().contains_key(*role));
+            let has_role = CONTROL_PLANE_ROLE_LABELS
+                .iter()
+                .any(|role| node.labels().contains_key(*role));
             let report = self.reports.get(&name);
             // A node that has lost its role still has its backups.
             if !has_role && report.is_none() {
                 continue;
             }
-            let view = NodeView {
+            let view = NodeObservation {
                 name: &name,
                 covered_since: creation_time(&node.metadata).max(since),
                 reported: report.and_then(|report| report.status.as_ref()),
@@ -336,8 +353,8 @@ impl Objects {
                     .map(|problem| with_remedy(&problem).unwrap_or(problem)),
             };
             let verdict = match &schedule {
-                Some(schedule) if has_role => judge(schedule, &zone, &view, now),
-                _ => Verdict::NotApplicable("not a control-plane node".into()),
+                Some(schedule) if has_role => evaluate_node(schedule, &zone, &view, now),
+                _ => NodeFreshness::NotApplicable("not a control-plane node".into()),
             };
             rows.push(row(&view, verdict));
         }
@@ -393,10 +410,10 @@ fn condition_problems(backups: &[Backup]) -> Vec<String> {
 
 /// Returns a problem if a `Backup`'s conditions have not been evaluated recently.
 fn outdated_evaluation(backup: &Backup, now: Timestamp) -> Option<String> {
-    const RENEWED_WITHIN: SignedDuration = SignedDuration::from_mins(15);
+    const MAX_EVALUATION_AGE: SignedDuration = SignedDuration::from_mins(15);
     let evaluated_at = backup.status.as_ref()?.last_evaluated.as_ref()?;
     let age = now.duration_since(evaluated_at.parse::<Timestamp>().ok()?);
-    (age > RENEWED_WITHIN).then(|| {
+    (age > MAX_EVALUATION_AGE).then(|| {
         format!(
             "the status of Backup/{DEFAULT_BACKUP} may be out of date (last evaluated at \
              {evaluated_at}); check the {OPERATOR_APP} Deployment"
@@ -404,14 +421,14 @@ fn outdated_evaluation(backup: &Backup, now: Timestamp) -> Option<String> {
     })
 }
 
-fn row(view: &NodeView<'_>, verdict: Verdict) -> NodeOverview {
+fn row(view: &NodeObservation<'_>, verdict: NodeFreshness) -> NodeOverview {
     let status = view.reported.cloned().unwrap_or_default();
     let own = status.problem.clone();
     let (state, problem) = match verdict {
-        Verdict::Fresh { .. } => ("fresh", view.pod_problem.clone().or(own)),
-        Verdict::Pending { .. } => ("pending", view.pod_problem.clone().or(own)),
-        Verdict::Stale(why) => ("stale", Some(why)),
-        Verdict::NotApplicable(why) => ("not-applicable", Some(why)),
+        NodeFreshness::Fresh { .. } => ("fresh", view.pod_problem.clone().or(own)),
+        NodeFreshness::Pending { .. } => ("pending", view.pod_problem.clone().or(own)),
+        NodeFreshness::Stale(why) => ("stale", Some(why)),
+        NodeFreshness::NotApplicable(why) => ("not-applicable", Some(why)),
     };
     NodeOverview {
         node: view.name.into(),

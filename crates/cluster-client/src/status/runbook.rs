@@ -6,7 +6,7 @@ use crate::cluster_info::{read_cluster_info, read_namespace};
 use crate::error::{ApiError, api_error_message};
 use crate::lenient;
 use crate::lenient::Lenient;
-use crate::names::ROLES;
+use crate::names::CONTROL_PLANE_ROLE_LABELS;
 use crate::names::SERVER_APP;
 use cluster_api::offsite_target::OffsiteTarget;
 use jiff::Timestamp;
@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 
 /// The ConfigMap's name, field manager and keys.
 const NAME: &str = "etcd-lifeboat-runbook";
-const WRITER: &str = "kubectl-lifeboat";
+const RUNBOOK_FIELD_MANAGER: &str = "kubectl-lifeboat";
 const WRITTEN_AT: &str = "writtenAt";
 const NODES: &str = "nodes";
 /// Maximum number of changes to list individually.
@@ -54,7 +54,7 @@ pub struct RunbookVolume {
 
 /// The cluster information in a runbook.
 #[derive(Debug, Clone)]
-pub struct RunbookFacts {
+pub struct RunbookInputs {
     pub platform: Platform,
     pub namespace: String,
     /// All control-plane nodes, sorted by name.
@@ -76,7 +76,7 @@ pub struct RunbookStatus {
     pub changes: Vec<String>,
 }
 
-pub async fn read_facts(client: &Client) -> Result<RunbookFacts, kube::Error> {
+pub async fn read_runbook_inputs(client: &Client) -> Result<RunbookInputs, kube::Error> {
     let info = read_cluster_info(client).await?;
     let namespace = info.namespace;
     let servers = ListParams::default().labels(&format!("app={SERVER_APP}"));
@@ -92,13 +92,13 @@ pub async fn read_facts(client: &Client) -> Result<RunbookFacts, kube::Error> {
     let volumes = lenient::list(&volumes, &all).await.unwrap_or_default().0;
     let targets = Api::<OffsiteTarget>::all(client.clone()).list(&all).await;
     let targets = targets.map(|found| found.items).unwrap_or_default();
-    Ok(RunbookFacts {
+    Ok(RunbookInputs {
         platform: info.platform,
         copies: targets.into_iter().map(|target| target.spec.url).collect(),
         nodes: read_nodes(client).await?,
         volumes: volumes
             .iter()
-            .filter_map(|volume| volume_of(volume, &namespace))
+            .filter_map(|volume| to_runbook_volume(volume, &namespace))
             .collect(),
         image,
         namespace,
@@ -108,14 +108,21 @@ pub async fn read_facts(client: &Client) -> Result<RunbookFacts, kube::Error> {
 async fn read_nodes(client: &Client) -> Result<Vec<RunbookNode>, kube::Error> {
     let nodes: Api<Lenient<Node>> = Api::all(client.clone());
     let (nodes, _) = lenient::list(&nodes, &ListParams::default()).await?;
-    let is_control_plane =
-        |node: &&Node| ROLES.iter().any(|role| node.labels().contains_key(*role));
-    let mut nodes: Vec<_> = nodes.iter().filter(is_control_plane).map(node_of).collect();
+    let is_control_plane = |node: &&Node| {
+        CONTROL_PLANE_ROLE_LABELS
+            .iter()
+            .any(|role| node.labels().contains_key(*role))
+    };
+    let mut nodes: Vec<_> = nodes
+        .iter()
+        .filter(is_control_plane)
+        .map(to_runbook_node)
+        .collect();
     nodes.sort_by(|one, other| one.name.cmp(&other.name));
     Ok(nodes)
 }
 
-fn node_of(node: &Node) -> RunbookNode {
+fn to_runbook_node(node: &Node) -> RunbookNode {
     let status = node.status.clone().unwrap_or_default();
     let mut addresses = status.addresses.into_iter().flatten();
     let address = addresses.find(|address| address.type_ == "InternalIP");
@@ -130,7 +137,7 @@ fn node_of(node: &Node) -> RunbookNode {
 }
 
 /// Describes a volume if its claim is in the operator's namespace.
-fn volume_of(volume: &PersistentVolume, namespace: &str) -> Option<RunbookVolume> {
+fn to_runbook_volume(volume: &PersistentVolume, namespace: &str) -> Option<RunbookVolume> {
     let spec = volume.spec.as_ref()?;
     let claim = spec.claim_ref.as_ref()?;
     if claim.namespace.as_deref() != Some(namespace) {
@@ -149,9 +156,9 @@ fn volume_of(volume: &PersistentVolume, namespace: &str) -> Option<RunbookVolume
 }
 
 /// Records that a runbook was generated for these nodes.
-pub async fn remember(
+pub async fn record_generated(
     client: &Client,
-    facts: &RunbookFacts,
+    facts: &RunbookInputs,
     now: Timestamp,
 ) -> Result<(), ApiError> {
     let nodes = serde_json::to_string(&facts.nodes).map_err(|error| ApiError(error.to_string()))?;
@@ -168,7 +175,7 @@ pub async fn remember(
         ..ConfigMap::default()
     };
     let maps: Api<ConfigMap> = Api::namespaced(client.clone(), &facts.namespace);
-    let params = PatchParams::apply(WRITER).force();
+    let params = PatchParams::apply(RUNBOOK_FIELD_MANAGER).force();
     let written = maps.patch(NAME, &params, &Patch::Apply(&map)).await;
     written
         .map(|_| ())
@@ -223,7 +230,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_runbook_is_out_of_date_when_a_node_came_went_or_changed() {
+    fn lists_added_removed_and_changed_nodes() {
         let node = |name: &str, address: &str, version: &str| RunbookNode {
             name: name.into(),
             address: address.into(),

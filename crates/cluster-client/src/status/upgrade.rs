@@ -5,16 +5,16 @@ use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeSet;
 
 /// Older results are ignored. Nodes run the check once a day.
-const KNOWN_FOR: SignedDuration = SignedDuration::from_hours(72);
+const MAX_RESULT_AGE: SignedDuration = SignedDuration::from_hours(72);
 
 /// Returns a warning with the number of findings that block the next upgrade, if there are any.
-pub(crate) fn blocked<'n>(
+pub(crate) fn blocked_warning<'n>(
     nodes: impl IntoIterator<Item = &'n UpgradeStatus>,
     now: Timestamp,
 ) -> Option<String> {
     let is_known = |one: &&UpgradeStatus| {
         let at = one.checked_at.parse::<Timestamp>();
-        at.is_ok_and(|at| now.duration_since(at) < KNOWN_FOR)
+        at.is_ok_and(|at| now.duration_since(at) < MAX_RESULT_AGE)
     };
     let nodes: Vec<_> = nodes.into_iter().filter(is_known).collect();
     // During a rolling upgrade, nodes report different target releases.
@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_upgrade_that_would_fail_is_named_once_for_all_nodes() {
+    fn blocking_findings_are_deduplicated_across_nodes() {
         let node = |to: &str, checked_at: &str, blocked_by: &[&str]| UpgradeStatus {
             to: to.into(),
             blocked_by: blocked_by.iter().map(|one| String::from(*one)).collect(),
@@ -48,7 +48,7 @@ mod tests {
         };
         let now = "2026-12-22T12:00:00Z".parse().unwrap();
         let today = "2026-12-22T05:00:00Z";
-        let said = |nodes: &[UpgradeStatus]| blocked(nodes, now);
+        let said = |nodes: &[UpgradeStatus]| blocked_warning(nodes, now);
         assert_eq!(said(&[]), None);
         assert_eq!(said(&[node("1.38", today, &[])]), None);
         let old = node("1.38", "2026-12-12T05:00:00Z", &["webhooks: a"]);

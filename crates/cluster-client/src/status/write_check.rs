@@ -14,7 +14,7 @@
 
 use crate::cluster_info::read_namespace;
 use crate::lease;
-use crate::status::operator_problem::OPERATOR_RENEWS_WITHIN;
+use crate::status::operator_problem::MAX_LEASE_AGE;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
 use kube::Client;
@@ -76,7 +76,7 @@ struct Sample {
 }
 
 /// Compares successive samples.
-struct Observation {
+struct WriteObservation {
     last: Sample,
     first_renewal: Option<Timestamp>,
     expects_renewal: bool,
@@ -84,10 +84,10 @@ struct Observation {
     changes: u32,
 }
 
-impl Observation {
+impl WriteObservation {
     fn new(first: Sample, now: Timestamp) -> Self {
-        let is_recent = |at| now.duration_since(at) < OPERATOR_RENEWS_WITHIN;
-        Observation {
+        let is_recent = |at| now.duration_since(at) < MAX_LEASE_AGE;
+        WriteObservation {
             first_renewal: first.renewed_at,
             expects_renewal: first.renewed_at.is_some_and(is_recent),
             unchanged_since: first.answered,
@@ -130,7 +130,7 @@ pub async fn observe(client: &Client) -> EtcdWrites {
 /// Returns `None` if a request fails.
 async fn poll(client: &Client) -> Option<EtcdWrites> {
     let namespace = read_namespace(client).await.ok()?;
-    let mut observation = Observation::new(sample(client, namespace).await?, Timestamp::now());
+    let mut observation = WriteObservation::new(sample(client, namespace).await?, Timestamp::now());
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         if let Some(result) = observation.add(sample(client, namespace).await?) {
@@ -176,7 +176,7 @@ mod tests {
                 answered: at,
             }
         };
-        let mut observation = Observation::new(sample(0), time(0));
+        let mut observation = WriteObservation::new(sample(0), time(0));
         (1..30).find_map(|second| Some((observation.add(sample(second))?, second)))
     }
 
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn a_revision_that_stands_still_means_refused_writes_whatever_the_lease_shows() {
+    fn unchanged_revision_means_refused_writes() {
         for renewed in [None, Some(-1), Some(-600)] {
             assert_eq!(result(|_| (7, renewed)), Some((EtcdWrites::Refused, 12)));
         }
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_that_expire_in_a_full_etcd_are_not_mistaken_for_writes() {
+    fn expiring_keys_are_not_mistaken_for_writes() {
         let events = |second| (i64::from(second >= 5), Some(-600));
         assert_eq!(result(events), Some((EtcdWrites::Refused, 17)));
         let endpoints_of_three_api_servers = |second: i64| (second.min(15) / 5, Some(-1));

@@ -5,9 +5,9 @@ use kube::runtime::watcher;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-const FIRST: Duration = Duration::from_millis(500);
+const INITIAL_DELAY: Duration = Duration::from_millis(500);
 /// Short, because there is one operator per cluster with few watches.
-const LONGEST: Duration = Duration::from_secs(5);
+const MAX_DELAY: Duration = Duration::from_secs(5);
 
 /// Delays between retries of a watch: doubled each time, up to 5 s.
 #[derive(Debug, Default)]
@@ -17,9 +17,9 @@ impl Iterator for WatchBackoff {
     type Item = Duration;
 
     fn next(&mut self) -> Option<Duration> {
-        let delay = FIRST.saturating_mul(1 << self.0.min(8));
+        let delay = INITIAL_DELAY.saturating_mul(1 << self.0.min(8));
         self.0 = self.0.saturating_add(1);
-        Some(delay.min(LONGEST))
+        Some(delay.min(MAX_DELAY))
     }
 }
 

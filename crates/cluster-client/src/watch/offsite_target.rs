@@ -1,6 +1,6 @@
 //! Watches the `OffsiteTarget` of the cluster, for backup servers.
 
-use crate::watch::single_object::{Change, watch_one};
+use crate::watch::single_object::{ObjectChange, watch_one};
 use cluster_api::offsite_target::{DEFAULT_TARGET, OffsiteTarget, OffsiteTargetSpec};
 use futures::{Stream, StreamExt};
 use kube::Client;
@@ -9,13 +9,13 @@ use std::future::ready;
 
 /// Watches the default target, starting with its current state. A cluster without the CRD has no
 /// target.
-pub fn watch_target(client: Client) -> impl Stream<Item = Change<OffsiteTargetSpec>> + Send {
+pub fn watch_target(client: Client) -> impl Stream<Item = ObjectChange<OffsiteTargetSpec>> + Send {
     let seen = watch_one::<OffsiteTarget>(Api::all(client), DEFAULT_TARGET);
     seen.filter_map(|seen| {
         ready(seen.change.map(|change| match change {
-            Change::Is(target) => Change::Is(target.spec),
-            Change::Gone => Change::Gone,
-            Change::Failed(problem) => Change::Failed(problem),
+            ObjectChange::Is(target) => ObjectChange::Is(target.spec),
+            ObjectChange::Gone => ObjectChange::Gone,
+            ObjectChange::Failed(problem) => ObjectChange::Failed(problem),
         }))
     })
 }

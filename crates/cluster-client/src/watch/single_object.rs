@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use std::fmt::Debug;
 
 #[derive(Debug, Clone, PartialEq)]
-pub enum Change<K> {
+pub enum ObjectChange<K> {
     /// The current state of the object.
     Is(K),
     /// The object does not exist.
@@ -21,8 +21,8 @@ pub enum Change<K> {
 }
 
 #[derive(Debug, PartialEq)]
-pub(crate) struct Seen<K> {
-    pub(crate) change: Option<Change<K>>,
+pub(crate) struct WatchUpdate<K> {
+    pub(crate) change: Option<ObjectChange<K>>,
     /// Whether the event was an error, even one that is not reported as a change.
     pub(crate) failed: bool,
 }
@@ -31,7 +31,7 @@ pub(crate) struct Seen<K> {
 pub(crate) fn watch_one<K>(
     all: Api<Lenient<K>>,
     name: &str,
-) -> impl Stream<Item = Seen<K>> + Send + use<K>
+) -> impl Stream<Item = WatchUpdate<K>> + Send + use<K>
 where
     K: Resource + Clone + Debug + DeserializeOwned + Send + 'static,
     K::DynamicType: Send + Sync,
@@ -48,21 +48,21 @@ where
             }
             Ok(watcher::Event::InitApply(found)) => {
                 listed = true;
-                Some(change_to(found))
+                Some(to_object_change(found))
             }
-            Ok(watcher::Event::InitDone) => (!listed).then_some(Change::Gone),
-            Ok(watcher::Event::Apply(found)) => Some(change_to(found)),
-            Ok(watcher::Event::Delete(_)) => Some(Change::Gone),
-            Err(error) => watch_error_message(&error).map(Change::Failed),
+            Ok(watcher::Event::InitDone) => (!listed).then_some(ObjectChange::Gone),
+            Ok(watcher::Event::Apply(found)) => Some(to_object_change(found)),
+            Ok(watcher::Event::Delete(_)) => Some(ObjectChange::Gone),
+            Err(error) => watch_error_message(&error).map(ObjectChange::Failed),
         };
-        Seen { change, failed }
+        WatchUpdate { change, failed }
     })
 }
 
-fn change_to<K>(found: Lenient<K>) -> Change<K> {
+fn to_object_change<K>(found: Lenient<K>) -> ObjectChange<K> {
     match found.object {
         // A terminating object still counts: it may be waiting for its finalizers.
-        Ok(object) => Change::Is(object),
-        Err(problem) => Change::Failed(problem),
+        Ok(object) => ObjectChange::Is(object),
+        Err(problem) => ObjectChange::Failed(problem),
     }
 }

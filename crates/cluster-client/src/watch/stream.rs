@@ -12,7 +12,7 @@ use std::fmt::Debug;
 /// The API server closes a watch after this time, and the next one resumes from there. A dead
 /// connection is only noticed 5 s after this timeout (kube-runtime: `next_with_idle_timeout`), so
 /// the default would hide changes for five minutes.
-const WATCH_FOR_S: u32 = 60;
+const WATCH_TIMEOUT_SECS: u32 = 60;
 
 /// Lists all objects, then streams their events. The stream continues after errors.
 pub fn watch_objects<K>(
@@ -22,5 +22,5 @@ pub fn watch_objects<K>(
 where
     K: Resource + Clone + DeserializeOwned + Debug + Send + 'static,
 {
-    watcher(api, config.timeout(WATCH_FOR_S)).backoff(WatchBackoff::default())
+    watcher(api, config.timeout(WATCH_TIMEOUT_SECS)).backoff(WatchBackoff::default())
 }

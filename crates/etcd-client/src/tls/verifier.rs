@@ -35,19 +35,19 @@ static SCHEMES: LazyLock<Vec<(SignatureScheme, &'static [Algorithm])>> = LazyLoc
 
 /// Accepts a server certificate that is signed by a trusted CA or is itself trusted.
 #[derive(Debug)]
-pub struct Trust {
+pub struct GoCompatibleVerifier {
     given: Vec<CertificateDer<'static>>,
     signed: Arc<WebPkiServerVerifier>,
 }
 
-impl Trust {
+impl GoCompatibleVerifier {
     /// Trusts only `given`. Fails if none of the certificates is usable.
     pub fn new(given: Vec<CertificateDer<'static>>) -> Result<Self, VerifierBuilderError> {
-        Self::beside(RootCertStore::empty(), given)
+        Self::with_roots(RootCertStore::empty(), given)
     }
 
     /// Trusts `given` in addition to `roots`. Fails if there is no usable certificate.
-    pub fn beside(
+    pub fn with_roots(
         mut roots: RootCertStore,
         given: Vec<CertificateDer<'static>>,
     ) -> Result<Self, VerifierBuilderError> {
@@ -62,11 +62,11 @@ impl Trust {
         let signed =
             WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::new(provider));
         let signed = signed.build()?;
-        Ok(Trust { given, signed })
+        Ok(GoCompatibleVerifier { given, signed })
     }
 }
 
-impl ServerCertVerifier for Trust {
+impl ServerCertVerifier for GoCompatibleVerifier {
     fn verify_server_cert(
         &self,
         own: &CertificateDer<'_>,
@@ -79,12 +79,12 @@ impl ServerCertVerifier for Trust {
             .signed
             .verify_server_cert(own, others, name, ocsp_response, now);
         match verified {
-            Err(error) if is_about_the_signer(&error) => {
+            Err(error) if is_issuer_error(&error) => {
                 if !self.given.contains(own) {
                     return Err(CertificateError::UnknownIssuer.into());
                 }
                 verify_server_name(&ParsedCertificate::try_from(own)?, name)?;
-                if is_for_servers(own) {
+                if allows_server_auth(own) {
                     Ok(ServerCertVerified::assertion())
                 } else {
                     Err(CertificateError::InvalidPurpose.into())
@@ -119,7 +119,7 @@ impl ServerCertVerifier for Trust {
 
 /// Returns true if a certificate was rejected only because of its issuer. By then webpki has
 /// checked the validity period, but not always the extended key usage.
-fn is_about_the_signer(error: &Error) -> bool {
+fn is_issuer_error(error: &Error) -> bool {
     match error {
         Error::InvalidCertificate(CertificateError::UnknownIssuer) => true,
         Error::InvalidCertificate(CertificateError::Other(other)) => matches!(
@@ -133,7 +133,7 @@ fn is_about_the_signer(error: &Error) -> bool {
 /// Returns true if the extended key usage is absent or includes `serverAuth` or
 /// `anyExtendedKeyUsage`. A byte search is safe, because the certificate is explicitly trusted and
 /// not attacker-controlled.
-fn is_for_servers(certificate: &CertificateDer<'_>) -> bool {
+fn allows_server_auth(certificate: &CertificateDer<'_>) -> bool {
     const PURPOSES: &[u8] = &[6, 3, 0x55, 0x1d, 0x25];
     const SERVERS: &[u8] = &[6, 8, 0x2b, 6, 1, 5, 5, 7, 3, 1];
     const EVERY: &[u8] = &[6, 4, 0x55, 0x1d, 0x25, 0];
@@ -155,7 +155,7 @@ mod tests {
     }
 
     fn verify(given: &str, own: &str, host: &str) -> Result<(), Error> {
-        let trust = Trust::new(vec![der(given)]).unwrap();
+        let trust = GoCompatibleVerifier::new(vec![der(given)]).unwrap();
         let now = UnixTime::since_unix_epoch(Duration::from_secs(NOW));
         let host = ServerName::try_from(host).unwrap();
         trust
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_that_signed_itself_is_accepted_only_if_it_is_given() {
+    fn self_signed_certificate_is_accepted_only_if_trusted() {
         let certificate = |until, usage| self_signed(until, usage).0;
         let servers = || ExtendedKeyUsagePurpose::ServerAuth;
         let good = certificate(2100, servers());

@@ -1,8 +1,8 @@
 //! Parses bucket headers, the leaf values that point to a nested tree.
 
-use super::Bolt;
+use super::BoltFile;
 use super::ByteOrder;
-use super::page::{Element, Page, PageError, Value};
+use super::page::{Element, ElementValue, Page, PageError};
 
 pub(crate) const BUCKET_HEADER_BYTES: u64 = 16;
 
@@ -11,16 +11,19 @@ pub(crate) const BUCKET_HEADER_BYTES: u64 = 16;
 pub(crate) enum BucketRoot {
     Page(u64),
     /// Stored in the value itself, at these file offsets.
-    Inline { start: u64, end: u64 },
+    Inline {
+        start: u64,
+        end: u64,
+    },
 }
 
 impl BucketRoot {
     /// Parses a bucket header: the root page ID and sequence number, followed by the page itself if
     /// the bucket is inline.
     pub(crate) fn parse(
-        bolt: &Bolt<'_>,
+        bolt: &BoltFile<'_>,
         element: &Element,
-        value: &mut Value<'_>,
+        value: &mut ElementValue<'_>,
     ) -> Result<Self, PageError> {
         if element.value_bytes < BUCKET_HEADER_BYTES {
             return Err(PageError::Damaged(format!(
@@ -28,7 +31,7 @@ impl BucketRoot {
                 element.value_bytes
             )));
         }
-        let header = value.piece(0, BUCKET_HEADER_BYTES)?;
+        let header = value.chunk(0, BUCKET_HEADER_BYTES)?;
         let order: ByteOrder = bolt.meta.byte_order;
         match order.u64_at(header, 0).unwrap_or_default() {
             0 => Ok(BucketRoot::Inline {
@@ -44,7 +47,12 @@ impl BucketRoot {
     }
 
     /// Loads the bucket's root page. `host` is the page that holds the bucket header.
-    pub(crate) fn load(self, bolt: &Bolt<'_>, page: &mut Page, host: u64) -> Result<(), PageError> {
+    pub(crate) fn load(
+        self,
+        bolt: &BoltFile<'_>,
+        page: &mut Page,
+        host: u64,
+    ) -> Result<(), PageError> {
         match self {
             BucketRoot::Page(id) => page.load(bolt, id),
             BucketRoot::Inline { start, end } => page.load_inline(bolt, host, start, end),

@@ -12,32 +12,32 @@
 use super::bitmap::Bitmap;
 use super::bucket::BucketRoot;
 use super::freelist::{self, Freelist};
-use super::page::{Element, Kind, Page, PageError};
-use super::{Bolt, MAX_DEPTH, MAX_KEY_BYTES, Value};
-use crate::failure::report;
+use super::page::{Element, Page, PageError, PageKind};
+use super::{BoltFile, ElementValue, MAX_DEPTH, MAX_KEY_BYTES};
+use crate::failure::report_progress;
 use crate::finding::{Finding, Findings};
-use crate::{Failure, Progress};
+use crate::{FileAccessError, Progress};
 
 /// Receives every element of every top-level bucket during the structural check.
 ///
 /// Elements arrive in tree order, which is key order in an intact file. After the first error
 /// finding, some may be skipped.
-pub trait Visitor {
+pub trait BucketVisitor {
     /// Starts a top-level bucket.
     fn bucket(&mut self, name: &[u8]);
 
     /// Visits the next element of the current bucket. An error aborts the walk.
-    fn entry(&mut self, entry: Entry<'_>) -> Result<(), Failure>;
+    fn entry(&mut self, entry: BucketEntry<'_>) -> Result<(), FileAccessError>;
 }
 
 /// An element of a top-level bucket.
-pub struct Entry<'a> {
+pub struct BucketEntry<'a> {
     /// The raw key. Never empty, and at most twice [`MAX_KEY_BYTES`].
     pub key: &'a [u8],
     /// Whether it is a nested bucket.
     pub is_bucket: bool,
     /// The value. Empty for a nested bucket, as in bbolt's own cursor.
-    pub value: Value<'a>,
+    pub value: ElementValue<'a>,
     /// The page that holds the element or, for an inline bucket, the bucket.
     pub page: u64,
     /// Offset of the key in the file, in bytes.
@@ -46,7 +46,7 @@ pub struct Entry<'a> {
 
 /// Counts from the structural check.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Report {
+pub struct StructureReport {
     /// Number of pages that the trees use, including overflow pages.
     pub tree_pages: u64,
     /// Number of top-level buckets.
@@ -56,12 +56,12 @@ pub struct Report {
 /// Checks the structure of `bolt` and passes its elements to `visitor`. Corruption is reported in
 /// `findings`, not as an error.
 pub fn check(
-    bolt: &Bolt<'_>,
-    visitor: &mut dyn Visitor,
+    bolt: &BoltFile<'_>,
+    visitor: &mut dyn BucketVisitor,
     findings: &mut Findings,
     progress: Progress<'_>,
-) -> Result<Report, Failure> {
-    let mut walk = Walk {
+) -> Result<StructureReport, FileAccessError> {
+    let mut walk = StructureWalker {
         bolt,
         findings,
         visited: Bitmap::new(bolt.meta.high_water_mark),
@@ -69,7 +69,7 @@ pub fn check(
         stack: Vec::new(),
         buckets: Vec::new(),
         spare: Vec::new(),
-        report: Report::default(),
+        report: StructureReport::default(),
     };
     walk.check_meta_headers();
     walk.read_freelist()?;
@@ -79,22 +79,22 @@ pub fn check(
         walk.step(visitor)?;
         let pages = walk.report.tree_pages - before;
         if pages > 0 {
-            report(progress, pages * u64::from(bolt.meta.page_size))?;
+            report_progress(progress, pages * u64::from(bolt.meta.page_size))?;
         }
     }
     walk.check_all_accounted_for();
     Ok(walk.report)
 }
 
-struct Walk<'w, 'f> {
-    bolt: &'w Bolt<'f>,
+struct StructureWalker<'w, 'f> {
+    bolt: &'w BoltFile<'f>,
     findings: &'w mut Findings,
     visited: Bitmap,
     freelist: Option<Freelist>,
     stack: Vec<Level>,
     buckets: Vec<OpenBucket>,
     spare: Vec<Page>,
-    report: Report,
+    report: StructureReport,
 }
 
 /// A page on the path from the root to the current element.
@@ -121,7 +121,7 @@ struct OpenBucket {
     base: usize,
 }
 
-impl<'f> Walk<'_, 'f> {
+impl<'f> StructureWalker<'_, 'f> {
     fn check_meta_headers(&mut self) {
         for (page, meta) in (0..).zip(self.bolt.metas) {
             let Ok(meta) = meta else { continue };
@@ -133,13 +133,13 @@ impl<'f> Walk<'_, 'f> {
                          type {META:#06x} (meta)",
                         meta.header_id, meta.header_flags
                     ))
-                    .on_page(page, self.bolt.offset_of(page)),
+                    .on_page(page, self.bolt.page_offset(page)),
                 );
             }
         }
     }
 
-    fn read_freelist(&mut self) -> Result<(), Failure> {
+    fn read_freelist(&mut self) -> Result<(), FileAccessError> {
         self.visited.insert(0);
         self.visited.insert(1);
         let Some(page) = self.bolt.meta.freelist else {
@@ -152,7 +152,7 @@ impl<'f> Walk<'_, 'f> {
                     if list.free.contains(own) {
                         self.findings.push(
                             Finding::error("free list page is itself listed as free")
-                                .on_page(own, self.bolt.offset_of(own)),
+                                .on_page(own, self.bolt.page_offset(own)),
                         );
                     }
                 }
@@ -164,11 +164,11 @@ impl<'f> Walk<'_, 'f> {
     }
 
     /// Records corruption as a finding, and propagates I/O failures.
-    fn report_error(&mut self, page: u64, error: PageError) -> Result<(), Failure> {
+    fn report_error(&mut self, page: u64, error: PageError) -> Result<(), FileAccessError> {
         match error {
             PageError::Failed(failure) => Err(failure),
             PageError::Damaged(problem) => {
-                let finding = Finding::error(problem).on_page(page, self.bolt.offset_of(page));
+                let finding = Finding::error(problem).on_page(page, self.bolt.page_offset(page));
                 self.push(finding);
                 Ok(())
             }
@@ -189,7 +189,12 @@ impl<'f> Walk<'_, 'f> {
         (!bucket.name.is_empty()).then_some(bucket.name.as_slice())
     }
 
-    fn enter_bucket(&mut self, name: &[u8], root: BucketRoot, host: u64) -> Result<(), Failure> {
+    fn enter_bucket(
+        &mut self,
+        name: &[u8],
+        root: BucketRoot,
+        host: u64,
+    ) -> Result<(), FileAccessError> {
         self.buckets.push(OpenBucket {
             name: name.to_vec(),
             bound: Vec::new(),
@@ -209,7 +214,7 @@ impl<'f> Walk<'_, 'f> {
         root: BucketRoot,
         host: u64,
         starts_bucket: bool,
-    ) -> Result<bool, Failure> {
+    ) -> Result<bool, FileAccessError> {
         let id = match root {
             BucketRoot::Page(id) => id,
             BucketRoot::Inline { .. } => host,
@@ -246,7 +251,7 @@ impl<'f> Walk<'_, 'f> {
         Ok(true)
     }
 
-    fn may_visit(&mut self, id: u64) -> Result<bool, Failure> {
+    fn may_visit(&mut self, id: u64) -> Result<bool, FileAccessError> {
         let high_water_mark = self.bolt.meta.high_water_mark;
         if !(2..high_water_mark).contains(&id) {
             self.report_error(
@@ -269,7 +274,7 @@ impl<'f> Walk<'_, 'f> {
     }
 
     /// Marks a page and its overflow pages as used.
-    fn mark(&mut self, id: u64, overflow: u32) -> Result<(), Failure> {
+    fn mark(&mut self, id: u64, overflow: u32) -> Result<(), FileAccessError> {
         for used in id..=id + u64::from(overflow) {
             self.report.tree_pages += 1;
             if !self.visited.insert(used) {
@@ -294,13 +299,13 @@ impl<'f> Walk<'_, 'f> {
         let (Some(level), Some(bucket)) = (self.stack.last(), self.buckets.last_mut()) else {
             return;
         };
-        if level.page.kind != Some(Kind::Leaf) {
+        if level.page.kind != Some(PageKind::Leaf) {
             return;
         }
         let depth = depth - bucket.base;
         let expected = *bucket.leaf_depth.get_or_insert(depth);
         if depth != expected {
-            let offset = self.bolt.offset_of(id);
+            let offset = self.bolt.page_offset(id);
             let problem = format!(
                 "leaf page is at depth {depth}, but the other leaves are at depth {expected}"
             );
@@ -309,7 +314,7 @@ impl<'f> Walk<'_, 'f> {
     }
 
     /// Advances the walk by one element.
-    fn step(&mut self, visitor: &mut dyn Visitor) -> Result<(), Failure> {
+    fn step(&mut self, visitor: &mut dyn BucketVisitor) -> Result<(), FileAccessError> {
         let Some(mut level) = self.stack.pop() else {
             return Ok(());
         };
@@ -320,7 +325,7 @@ impl<'f> Walk<'_, 'f> {
             self.spare.push(level.page);
             return Ok(());
         }
-        if level.page.kind == Some(Kind::Branch) {
+        if level.page.kind == Some(PageKind::Branch) {
             return self.step_branch(level);
         }
         // A leaf page without nested buckets is checked in one step.
@@ -335,7 +340,7 @@ impl<'f> Walk<'_, 'f> {
         Ok(())
     }
 
-    fn step_branch(&mut self, mut level: Level) -> Result<(), Failure> {
+    fn step_branch(&mut self, mut level: Level) -> Result<(), FileAccessError> {
         let (id, index) = (level.page.id, level.next);
         level.next += 1;
         let child = match level.page.element(self.bolt, index) {
@@ -369,8 +374,8 @@ impl<'f> Walk<'_, 'f> {
     fn leaf_element(
         &mut self,
         level: &mut Level,
-        visitor: &mut dyn Visitor,
-    ) -> Result<Option<(Vec<u8>, BucketRoot)>, Failure> {
+        visitor: &mut dyn BucketVisitor,
+    ) -> Result<Option<(Vec<u8>, BucketRoot)>, FileAccessError> {
         let (id, index) = (level.page.id, level.next);
         level.next += 1;
         let element = match level.page.element(self.bolt, index) {
@@ -418,11 +423,11 @@ impl<'f> Walk<'_, 'f> {
                 self.push(Finding::error(problem).on_page(id, element.key_at));
             }
             (2, _) => {
-                let entry = Entry {
+                let entry = BucketEntry {
                     key,
                     is_bucket: root.is_some(),
                     value: if root.is_some() {
-                        Value::whole(b"")
+                        ElementValue::from_slice(b"")
                     } else {
                         value
                     },
@@ -507,7 +512,7 @@ impl<'f> Walk<'_, 'f> {
             if !self.visited.contains(page) && !list.free.contains(page) {
                 self.findings.push(
                     Finding::error("page is unreachable but is not listed as free")
-                        .on_page(page, self.bolt.offset_of(page)),
+                        .on_page(page, self.bolt.page_offset(page)),
                 );
             }
         }

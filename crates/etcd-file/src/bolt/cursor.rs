@@ -1,9 +1,9 @@
 //! Iterates over a bucket's elements in key order.
 
 use super::bucket::BucketRoot;
-use super::page::{Element, Kind, Page, PageError};
-use super::{Bolt, MAX_DEPTH, Value};
-use crate::Failure;
+use super::page::{Element, Page, PageError, PageKind};
+use super::{BoltFile, ElementValue, MAX_DEPTH};
+use crate::FileAccessError;
 use crate::finding::Finding;
 
 /// An error that stops a cursor.
@@ -12,14 +12,14 @@ use crate::finding::Finding;
 pub enum CursorError {
     /// The file could not be read.
     #[error(transparent)]
-    Failed(#[from] Failure),
+    Failed(#[from] FileAccessError),
     /// The tree is corrupt. [`super::check`] reports all such problems.
     #[error("{0}")]
     Damaged(Finding),
 }
 
 impl CursorError {
-    pub(super) fn on(page: u64, offset_bytes: u64, error: PageError) -> Self {
+    pub(super) fn from_page_error(page: u64, offset_bytes: u64, error: PageError) -> Self {
         match error {
             PageError::Failed(failure) => CursorError::Failed(failure),
             PageError::Damaged(problem) => {
@@ -31,7 +31,7 @@ impl CursorError {
 
 /// Iterates over a bucket in ascending key order, in bounded memory even if the tree is corrupt.
 pub struct Cursor<'b, 'f> {
-    bolt: &'b Bolt<'f>,
+    bolt: &'b BoltFile<'f>,
     root: BucketRoot,
     /// The page that holds the bucket header.
     host: u64,
@@ -48,28 +48,28 @@ struct Level {
 }
 
 /// An element of a bucket.
-pub struct Item<'p> {
+pub struct CursorItem<'p> {
     /// The key as raw bytes.
     pub key: &'p [u8],
     /// The value. For a nested bucket, its header, and its page if it is an inline bucket.
-    pub value: Value<'p>,
+    pub value: ElementValue<'p>,
     /// Whether the element is a nested bucket.
     pub is_bucket: bool,
     element: Element,
     page: u64,
 }
 
-impl<'f> Bolt<'f> {
+impl<'f> BoltFile<'f> {
     /// Returns a cursor over the top-level buckets.
     pub(super) fn buckets<'b>(&'b self) -> Result<Cursor<'b, 'f>, CursorError> {
-        let mut buckets = Cursor::at(self, BucketRoot::Page(self.meta.root), 0);
+        let mut buckets = Cursor::new(self, BucketRoot::Page(self.meta.root), 0);
         buckets.seek(b"")?;
         Ok(buckets)
     }
 
     /// Returns a cursor at the start of the top-level bucket `name`, if it exists.
     pub fn cursor<'b>(&'b self, name: &[u8]) -> Result<Option<Cursor<'b, 'f>>, CursorError> {
-        let mut buckets = Cursor::at(self, BucketRoot::Page(self.meta.root), 0);
+        let mut buckets = Cursor::new(self, BucketRoot::Page(self.meta.root), 0);
         buckets.seek(name)?;
         let Some(mut item) = buckets.next()? else {
             return Ok(None);
@@ -79,15 +79,15 @@ impl<'f> Bolt<'f> {
         }
         let host = item.page;
         let root = BucketRoot::parse(self, &item.element, &mut item.value)
-            .map_err(|error| CursorError::on(host, self.offset_of(host), error))?;
-        let mut cursor = Cursor::at(self, root, host);
+            .map_err(|error| CursorError::from_page_error(host, self.page_offset(host), error))?;
+        let mut cursor = Cursor::new(self, root, host);
         cursor.seek(b"")?;
         Ok(Some(cursor))
     }
 }
 
 impl<'b, 'f: 'b> Cursor<'b, 'f> {
-    fn at(bolt: &'b Bolt<'f>, root: BucketRoot, host: u64) -> Self {
+    fn new(bolt: &'b BoltFile<'f>, root: BucketRoot, host: u64) -> Self {
         Cursor {
             bolt,
             root,
@@ -123,7 +123,7 @@ impl<'b, 'f: 'b> Cursor<'b, 'f> {
             let (id, start) = (page.id, page.start);
             let (next, child) = self
                 .position(&mut page, key, is_before)
-                .map_err(|error| CursorError::on(id, start, error))?;
+                .map_err(|error| CursorError::from_page_error(id, start, error))?;
             self.stack.push(Level { page, next });
             from = child.map(BucketRoot::Page);
         }
@@ -133,7 +133,7 @@ impl<'b, 'f: 'b> Cursor<'b, 'f> {
     /// Returns the next element, or `None` at the end of the bucket.
     // Not an iterator: the returned element borrows a page that the next call may replace.
     #[allow(clippy::should_implement_trait)]
-    pub fn next(&mut self) -> Result<Option<Item<'_>>, CursorError> {
+    pub fn next(&mut self) -> Result<Option<CursorItem<'_>>, CursorError> {
         loop {
             let Some(level) = self.stack.last_mut() else {
                 return Ok(None);
@@ -142,14 +142,14 @@ impl<'b, 'f: 'b> Cursor<'b, 'f> {
                 self.spare.extend(self.stack.pop().map(|level| level.page));
                 continue;
             }
-            if level.page.kind == Some(Kind::Leaf) {
+            if level.page.kind == Some(PageKind::Leaf) {
                 break;
             }
             let (id, start) = (level.page.id, level.page.start);
             let element = level
                 .page
                 .element(self.bolt, level.next)
-                .map_err(|error| CursorError::on(id, start, error))?;
+                .map_err(|error| CursorError::from_page_error(id, start, error))?;
             level.next += 1;
             let page = self.load(BucketRoot::Page(element.child))?;
             self.stack.push(Level { page, next: 0 });
@@ -160,10 +160,10 @@ impl<'b, 'f: 'b> Cursor<'b, 'f> {
         };
         let (id, start, index) = (page.id, page.start, *next);
         *next += 1;
-        let on_page = |error| CursorError::on(id, start, error);
+        let on_page = |error| CursorError::from_page_error(id, start, error);
         let element = page.element(bolt, index).map_err(on_page)?;
         let (key, value) = page.key_and_value(bolt, &element).map_err(on_page)?;
-        Ok(Some(Item {
+        Ok(Some(CursorItem {
             key,
             value,
             is_bucket: element.is_bucket,
@@ -177,9 +177,10 @@ impl<'b, 'f: 'b> Cursor<'b, 'f> {
             BucketRoot::Page(id) => id,
             BucketRoot::Inline { .. } => self.host,
         };
-        let offset_bytes = self.bolt.offset_of(id);
-        let damaged =
-            |problem: String| CursorError::on(id, offset_bytes, PageError::Damaged(problem));
+        let offset_bytes = self.bolt.page_offset(id);
+        let damaged = |problem: String| {
+            CursorError::from_page_error(id, offset_bytes, PageError::Damaged(problem))
+        };
         if self.stack.len() >= MAX_DEPTH {
             return Err(damaged(format!(
                 "tree is more than {MAX_DEPTH} levels deep"
@@ -200,7 +201,7 @@ impl<'b, 'f: 'b> Cursor<'b, 'f> {
         self.pages_left = pages_left;
         let mut page = self.spare.pop().unwrap_or_default();
         root.load(self.bolt, &mut page, self.host)
-            .map_err(|error| CursorError::on(id, offset_bytes, error))?;
+            .map_err(|error| CursorError::from_page_error(id, offset_bytes, error))?;
         Ok(page)
     }
 
@@ -213,7 +214,7 @@ impl<'b, 'f: 'b> Cursor<'b, 'f> {
     ) -> Result<(u64, Option<u64>), PageError> {
         // Find the first key that is at least `key` or, on a branch without `is_before`, greater
         // than `key`.
-        let branch = page.kind == Some(Kind::Branch);
+        let branch = page.kind == Some(PageKind::Branch);
         let (mut low, mut high) = (0, page.count);
         while low < high {
             let middle = low + (high - low) / 2;

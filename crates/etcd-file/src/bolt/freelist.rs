@@ -1,13 +1,13 @@
 //! Reads and checks the free list, if the file stores one.
 
-use super::Bolt;
+use super::BoltFile;
 use super::bitmap::Bitmap;
 use super::page::{FLAG_FREELIST, PageError, PageHeader, flags_name};
-use crate::Failure;
+use crate::FileAccessError;
 use crate::finding::{Finding, Findings};
 
 /// The header count that means that the real count is too large and precedes the IDs instead.
-const COUNT_ELSEWHERE: u16 = 0xFFFF;
+const EXTENDED_COUNT: u16 = 0xFFFF;
 const HEADER_BYTES: u64 = 16;
 const ID_BYTES: u64 = 8;
 
@@ -20,13 +20,13 @@ pub(crate) struct Freelist {
 
 /// Reads the free list at `page`, reporting out-of-range, unsorted and duplicate IDs.
 pub(crate) fn read(
-    bolt: &Bolt<'_>,
+    bolt: &BoltFile<'_>,
     page: u64,
     findings: &mut Findings,
 ) -> Result<Freelist, PageError> {
     let meta = bolt.meta;
     let page_size = u64::from(meta.page_size);
-    let start = bolt.offset_of(page);
+    let start = bolt.page_offset(page);
     let mut bytes = [0; HEADER_BYTES as usize + ID_BYTES as usize];
     read_at(bolt, &mut bytes, start)?;
     let truncated = || PageError::Damaged("page header is truncated".into());
@@ -46,7 +46,7 @@ pub(crate) fn read(
         )));
     }
     let (count, ids_at) = match header.count {
-        COUNT_ELSEWHERE => (
+        EXTENDED_COUNT => (
             meta.byte_order
                 .u64_at(&bytes, HEADER_BYTES as usize)
                 .ok_or_else(truncated)?,
@@ -74,7 +74,7 @@ pub(crate) fn read(
         for raw in bytes.chunks_exact(ID_BYTES as usize) {
             let id = meta.byte_order.u64_at(raw, 0).ok_or_else(truncated)?;
             let mut report = |problem: String| {
-                findings.push(Finding::error(problem).on_page(id, bolt.offset_of(id)));
+                findings.push(Finding::error(problem).on_page(id, bolt.page_offset(id)));
             };
             if !(2..meta.high_water_mark).contains(&id) {
                 report(format!(
@@ -100,9 +100,9 @@ pub(crate) fn read(
     })
 }
 
-fn read_at(bolt: &Bolt<'_>, buf: &mut [u8], offset_bytes: u64) -> Result<(), PageError> {
+fn read_at(bolt: &BoltFile<'_>, buf: &mut [u8], offset_bytes: u64) -> Result<(), PageError> {
     Ok(bolt
         .file
         .read_exact_at(buf, offset_bytes)
-        .map_err(Failure::read(offset_bytes))?)
+        .map_err(FileAccessError::read(offset_bytes))?)
 }

@@ -2,8 +2,8 @@
 
 use super::meta::PAGE_HEADER_BYTES;
 use super::page::{ELEMENT_BYTES, FLAG_LEAF, PageHeader};
-use super::{Bolt, ByteOrder};
-use crate::Failure;
+use super::{BoltFile, ByteOrder};
+use crate::FileAccessError;
 
 const READ_BYTES: u64 = 1 << 20;
 
@@ -13,25 +13,25 @@ const READ_BYTES: u64 = 1 << 20;
 /// A free page or part of a value can look like a leaf, so an entry is meaningful only for pages
 /// that a tree references.
 #[derive(Default)]
-pub(super) struct Leaves(Vec<u8>);
+pub(super) struct LeafIndex(Vec<u8>);
 
-impl Leaves {
-    pub(super) fn of(bolt: &Bolt<'_>) -> Result<Self, Failure> {
+impl LeafIndex {
+    pub(super) fn scan(bolt: &BoltFile<'_>) -> Result<Self, FileAccessError> {
         let (page_bytes, all) = (u64::from(bolt.meta.page_size), bolt.meta.high_water_mark);
         let at_once = (READ_BYTES / page_bytes).max(1);
         let (mut lengths, mut buffer) = (Vec::new(), Vec::new());
         for first in (0..all).step_by(at_once as usize) {
-            let start = bolt.offset_of(first);
+            let start = bolt.page_offset(first);
             buffer.resize((at_once.min(all - first) * page_bytes) as usize, 0);
             let read = bolt.file.read_exact_at(&mut buffer, start);
-            read.map_err(Failure::read(start))?;
+            read.map_err(FileAccessError::read(start))?;
             for (id, page) in (first..).zip(buffer.chunks(page_bytes as usize)) {
-                let pages = length(bolt.meta.byte_order, id, page);
+                let pages = plain_leaf_pages(bolt.meta.byte_order, id, page);
                 let pages = pages.filter(|pages| id + u64::from(*pages) <= all);
                 lengths.push(pages.unwrap_or(0));
             }
         }
-        Ok(Leaves(lengths))
+        Ok(LeafIndex(lengths))
     }
 
     pub(super) fn pages(&self, id: u64) -> Option<u64> {
@@ -40,7 +40,7 @@ impl Leaves {
     }
 }
 
-fn length(order: ByteOrder, id: u64, page: &[u8]) -> Option<u8> {
+fn plain_leaf_pages(order: ByteOrder, id: u64, page: &[u8]) -> Option<u8> {
     let header = PageHeader::parse(order, page)?;
     if header.id != id || header.flags != FLAG_LEAF {
         return None;

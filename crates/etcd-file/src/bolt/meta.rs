@@ -38,7 +38,7 @@ pub struct Meta {
 /// The reason why a meta page is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum MetaProblem {
+pub enum MetaError {
     /// The file ends before the meta does.
     #[error("meta page is truncated")]
     Cut,
@@ -85,31 +85,31 @@ pub enum MetaProblem {
 
 impl Meta {
     /// Parses a meta from the first 80 bytes of its page.
-    pub fn parse(page: &[u8]) -> Result<Meta, MetaProblem> {
+    pub fn parse(page: &[u8]) -> Result<Meta, MetaError> {
         let meta = page
             .get(PAGE_HEADER_BYTES..META_END)
-            .ok_or(MetaProblem::Cut)?;
-        let found = ByteOrder::Little.u32_at(meta, 0).ok_or(MetaProblem::Cut)?;
+            .ok_or(MetaError::Cut)?;
+        let found = ByteOrder::Little.u32_at(meta, 0).ok_or(MetaError::Cut)?;
         let byte_order = match found {
             MAGIC => ByteOrder::Little,
             _ if found == MAGIC.swap_bytes() => ByteOrder::Big,
-            _ => return Err(MetaProblem::Magic { found }),
+            _ => return Err(MetaError::Magic { found }),
         };
-        let u32_at = |at| byte_order.u32_at(meta, at).ok_or(MetaProblem::Cut);
-        let u64_at = |at| byte_order.u64_at(meta, at).ok_or(MetaProblem::Cut);
+        let u32_at = |at| byte_order.u32_at(meta, at).ok_or(MetaError::Cut);
+        let u64_at = |at| byte_order.u64_at(meta, at).ok_or(MetaError::Cut);
 
         let version = u32_at(4)?;
         if version != VERSION {
-            return Err(MetaProblem::Version { found: version });
+            return Err(MetaError::Version { found: version });
         }
         let found = u64_at(CHECKSUMMED_BYTES)?;
-        let expected = fnv1a_64(meta.get(..CHECKSUMMED_BYTES).ok_or(MetaProblem::Cut)?);
+        let expected = fnv1a_64(meta.get(..CHECKSUMMED_BYTES).ok_or(MetaError::Cut)?);
         if found != expected {
-            return Err(MetaProblem::Checksum { expected, found });
+            return Err(MetaError::Checksum { expected, found });
         }
         let page_size = u32_at(8)?;
         if !page_size.is_power_of_two() || !(MIN_PAGE_SIZE..=MAX_PAGE_SIZE).contains(&page_size) {
-            return Err(MetaProblem::PageSize { found: page_size });
+            return Err(MetaError::PageSize { found: page_size });
         }
         let freelist = u64_at(32)?;
         Ok(Meta {
@@ -119,8 +119,8 @@ impl Meta {
             freelist: (freelist != NO_FREELIST).then_some(freelist),
             high_water_mark: u64_at(40)?,
             txid: u64_at(48)?,
-            header_id: byte_order.u64_at(page, 0).ok_or(MetaProblem::Cut)?,
-            header_flags: byte_order.u16_at(page, 8).ok_or(MetaProblem::Cut)?,
+            header_id: byte_order.u64_at(page, 0).ok_or(MetaError::Cut)?,
+            header_flags: byte_order.u16_at(page, 8).ok_or(MetaError::Cut)?,
         })
     }
 }
@@ -188,11 +188,8 @@ mod tests {
     }
 
     #[test]
-    fn zeros_are_no_meta() {
-        assert_eq!(
-            Meta::parse(&[0; 4096]),
-            Err(MetaProblem::Magic { found: 0 })
-        );
-        assert_eq!(Meta::parse(&[0; 79]), Err(MetaProblem::Cut));
+    fn rejects_zeroed_and_short_pages() {
+        assert_eq!(Meta::parse(&[0; 4096]), Err(MetaError::Magic { found: 0 }));
+        assert_eq!(Meta::parse(&[0; 79]), Err(MetaError::Cut));
     }
 }

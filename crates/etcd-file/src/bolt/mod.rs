@@ -26,11 +26,13 @@ mod rewrite;
 mod unused;
 
 pub use byte_order::ByteOrder;
-pub use check::{Entry, Report, Visitor, check};
+pub use check::{BucketEntry, BucketVisitor, StructureReport, check};
 pub use cursor::{Cursor, CursorError};
 pub use limits::{MAX_DEPTH, MAX_KEY_BYTES, MAX_PAGES};
-pub use meta::{Meta, MetaProblem};
-pub use open::{Bolt, OpenError};
-pub use page::Value;
-pub use rewrite::{Appending, Entries, FullPages, Rewrite, RewriteError, Rewritten};
-pub use unused::{unused_blocks, unused_blocks_with_few_reads};
+pub use meta::{Meta, MetaError};
+pub use open::{BoltFile, BoltOpenError};
+pub use page::ElementValue;
+pub use rewrite::{
+    BoltRewrite, BucketAppender, BucketEntries, CompletedPages, PendingWrites, RewriteError,
+};
+pub use unused::{unused_blocks, unused_blocks_sequential};

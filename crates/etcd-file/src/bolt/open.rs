@@ -1,26 +1,26 @@
 //! Opens a bbolt file, determining its page size, byte order and active meta.
 
 use super::meta::META_END;
-use super::{MAX_PAGES, Meta, MetaProblem};
-use crate::{Failure, ReadAt};
+use super::{MAX_PAGES, Meta, MetaError};
+use crate::{FileAccessError, ReadAt};
 
 /// A bbolt file whose tree can be walked.
-pub struct Bolt<'a> {
+pub struct BoltFile<'a> {
     pub(crate) file: &'a dyn ReadAt,
     pub(crate) size_bytes: u64,
     /// The valid meta with the higher transaction ID.
     pub(crate) meta: Meta,
     /// The results of parsing pages 0 and 1.
-    pub(crate) metas: [Result<Meta, MetaProblem>; 2],
+    pub(crate) metas: [Result<Meta, MetaError>; 2],
 }
 
 /// An error opening a bbolt file.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub enum OpenError {
+pub enum BoltOpenError {
     /// The file could not be read.
     #[error(transparent)]
-    Failed(#[from] Failure),
+    Failed(#[from] FileAccessError),
     /// The file is empty.
     #[error("the file is empty")]
     Empty,
@@ -28,10 +28,10 @@ pub enum OpenError {
     #[error("no valid meta page: page 0: {first}; page 1: {second}")]
     NoMeta {
         /// The problem with page 0.
-        first: MetaProblem,
+        first: MetaError,
         /// The problem with page 1. If its offset is unknown, the most specific problem at any
         /// candidate offset.
-        second: MetaProblem,
+        second: MetaError,
     },
     /// The file is truncated: pages are missing.
     #[error(
@@ -71,16 +71,16 @@ pub enum OpenError {
     },
 }
 
-impl<'a> Bolt<'a> {
+impl<'a> BoltFile<'a> {
     /// Reads both metas and uses the valid one with the higher transaction ID, as bbolt does.
-    pub fn open(file: &'a dyn ReadAt) -> Result<Self, OpenError> {
-        let size_bytes = file.size_bytes().map_err(Failure::read(0))?;
+    pub fn open(file: &'a dyn ReadAt) -> Result<Self, BoltOpenError> {
+        let size_bytes = file.size_bytes().map_err(FileAccessError::read(0))?;
         if size_bytes == 0 {
-            return Err(OpenError::Empty);
+            return Err(BoltOpenError::Empty);
         }
         let first = read_meta(file, size_bytes, 0)?;
         let second = match first {
-            Ok(meta) => at_own_place(
+            Ok(meta) => check_meta_offset(
                 read_meta(file, size_bytes, u64::from(meta.page_size))?,
                 u64::from(meta.page_size),
             ),
@@ -88,7 +88,7 @@ impl<'a> Bolt<'a> {
         };
         let second = match (first, second) {
             (Ok(first), Ok(second)) if first.byte_order != second.byte_order => {
-                Err(MetaProblem::MixedByteOrder)
+                Err(MetaError::MixedByteOrder)
             }
             (_, second) => second,
         };
@@ -96,15 +96,15 @@ impl<'a> Bolt<'a> {
             (Ok(first), Ok(second)) if second.txid > first.txid => second,
             (Ok(first), _) => first,
             (Err(_), Ok(second)) => second,
-            (Err(first), Err(second)) => return Err(OpenError::NoMeta { first, second }),
+            (Err(first), Err(second)) => return Err(BoltOpenError::NoMeta { first, second }),
         };
-        let bolt = Bolt {
+        let bolt = BoltFile {
             file,
             size_bytes,
             meta,
             metas: [first, second],
         };
-        bolt.refuse_impossible()?;
+        bolt.validate_meta()?;
         Ok(bolt)
     }
 
@@ -122,11 +122,11 @@ impl<'a> Bolt<'a> {
         self.meta.high_water_mark * u64::from(self.meta.page_size)
     }
 
-    pub(crate) fn offset_of(&self, page: u64) -> u64 {
+    pub(crate) fn page_offset(&self, page: u64) -> u64 {
         page.saturating_mul(u64::from(self.meta.page_size))
     }
 
-    fn refuse_impossible(&self) -> Result<(), OpenError> {
+    fn validate_meta(&self) -> Result<(), BoltOpenError> {
         let Meta {
             high_water_mark,
             page_size,
@@ -137,7 +137,7 @@ impl<'a> Bolt<'a> {
         } = self.meta;
         let expected_bytes = u128::from(high_water_mark) * u128::from(page_size);
         if expected_bytes > u128::from(self.size_bytes) {
-            return Err(OpenError::Cut {
+            return Err(BoltOpenError::Cut {
                 size_bytes: self.size_bytes,
                 expected_bytes,
                 high_water_mark,
@@ -145,13 +145,13 @@ impl<'a> Bolt<'a> {
             });
         }
         if high_water_mark > MAX_PAGES {
-            return Err(OpenError::TooManyPages { high_water_mark });
+            return Err(BoltOpenError::TooManyPages { high_water_mark });
         }
         for (field, page) in [("root", Some(root)), ("free list", freelist)] {
             if let Some(found) = page
                 && !(2..high_water_mark).contains(&found)
             {
-                return Err(OpenError::OutOfRange {
+                return Err(BoltOpenError::OutOfRange {
                     txid,
                     field,
                     found,
@@ -167,21 +167,21 @@ fn read_meta(
     file: &dyn ReadAt,
     size_bytes: u64,
     offset_bytes: u64,
-) -> Result<Result<Meta, MetaProblem>, OpenError> {
+) -> Result<Result<Meta, MetaError>, BoltOpenError> {
     if offset_bytes + META_END as u64 > size_bytes {
-        return Ok(Err(MetaProblem::Cut));
+        return Ok(Err(MetaError::Cut));
     }
     let mut page = [0; META_END];
     file.read_exact_at(&mut page, offset_bytes)
-        .map_err(Failure::read(offset_bytes))?;
+        .map_err(FileAccessError::read(offset_bytes))?;
     Ok(Meta::parse(&page))
 }
 
 /// Rejects a meta whose offset does not match its page size. Such a copy is part of a value or
 /// stale data.
-fn at_own_place(meta: Result<Meta, MetaProblem>, page_size: u64) -> Result<Meta, MetaProblem> {
+fn check_meta_offset(meta: Result<Meta, MetaError>, page_size: u64) -> Result<Meta, MetaError> {
     match meta {
-        Ok(meta) if u64::from(meta.page_size) != page_size => Err(MetaProblem::Place {
+        Ok(meta) if u64::from(meta.page_size) != page_size => Err(MetaError::Place {
             expected: page_size,
             found: meta.page_size,
         }),
@@ -193,16 +193,16 @@ fn at_own_place(meta: Result<Meta, MetaProblem>, page_size: u64) -> Result<Meta,
 fn find_second_meta(
     file: &dyn ReadAt,
     size_bytes: u64,
-) -> Result<Result<Meta, MetaProblem>, OpenError> {
-    let mut reported = MetaProblem::Cut;
+) -> Result<Result<Meta, MetaError>, BoltOpenError> {
+    let mut reported = MetaError::Cut;
     for page_size in (10..=24).map(|bits| 1u64 << bits) {
-        match at_own_place(read_meta(file, size_bytes, page_size)?, page_size) {
+        match check_meta_offset(read_meta(file, size_bytes, page_size)?, page_size) {
             Ok(meta) => return Ok(Ok(meta)),
             // A corrupt meta is a more specific problem than an offset without any meta.
-            Err(problem @ (MetaProblem::Checksum { .. } | MetaProblem::Version { .. })) => {
+            Err(problem @ (MetaError::Checksum { .. } | MetaError::Version { .. })) => {
                 reported = problem;
             }
-            Err(problem) if reported == MetaProblem::Cut => reported = problem,
+            Err(problem) if reported == MetaError::Cut => reported = problem,
             Err(_) => {}
         }
     }

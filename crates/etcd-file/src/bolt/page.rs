@@ -4,8 +4,8 @@
 //! 64 KiB windows. Most pages fit in the first window.
 
 use super::meta::PAGE_HEADER_BYTES;
-use super::{Bolt, ByteOrder, MAX_KEY_BYTES};
-use crate::{Failure, ReadAt};
+use super::{BoltFile, ByteOrder, MAX_KEY_BYTES};
+use crate::{FileAccessError, ReadAt};
 
 pub(crate) const FLAG_BRANCH: u16 = 0x01;
 pub(crate) const FLAG_LEAF: u16 = 0x02;
@@ -19,12 +19,12 @@ const READABLE_KEY_BYTES: u32 = 2 * MAX_KEY_BYTES;
 
 #[derive(Debug)]
 pub(crate) enum PageError {
-    Failed(Failure),
+    Failed(FileAccessError),
     Damaged(String),
 }
 
-impl From<Failure> for PageError {
-    fn from(failure: Failure) -> Self {
+impl From<FileAccessError> for PageError {
+    fn from(failure: FileAccessError) -> Self {
         PageError::Failed(failure)
     }
 }
@@ -43,12 +43,18 @@ impl Window {
         at >= self.start && at + len <= self.start + self.valid_bytes
     }
 
-    fn forget(&mut self) {
+    fn invalidate(&mut self) {
         self.valid_bytes = 0;
     }
 
     /// Reads at least `len` bytes, and up to one window ahead but not past `end`.
-    fn fill(&mut self, file: &dyn ReadAt, at: u64, len: u64, end: u64) -> Result<(), Failure> {
+    fn fill(
+        &mut self,
+        file: &dyn ReadAt,
+        at: u64,
+        len: u64,
+        end: u64,
+    ) -> Result<(), FileAccessError> {
         let bytes = len.max(WINDOW_BYTES.min(end.saturating_sub(at)));
         self.start = at;
         self.valid_bytes = 0;
@@ -56,7 +62,8 @@ impl Window {
             self.buf.resize(bytes as usize, 0);
         }
         let wanted = self.buf.get_mut(..bytes as usize).unwrap_or_default();
-        file.read_exact_at(wanted, at).map_err(Failure::read(at))?;
+        file.read_exact_at(wanted, at)
+            .map_err(FileAccessError::read(at))?;
         self.valid_bytes = bytes;
         Ok(())
     }
@@ -68,7 +75,13 @@ impl Window {
             .unwrap_or_default()
     }
 
-    fn get(&mut self, file: &dyn ReadAt, at: u64, len: u64, end: u64) -> Result<&[u8], Failure> {
+    fn get(
+        &mut self,
+        file: &dyn ReadAt,
+        at: u64,
+        len: u64,
+        end: u64,
+    ) -> Result<&[u8], FileAccessError> {
         if !self.holds(at, len) {
             self.fill(file, at, len, end)?;
         }
@@ -77,7 +90,7 @@ impl Window {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum PageKind {
     Branch,
     Leaf,
 }
@@ -143,7 +156,7 @@ pub(crate) struct Page {
     pub(crate) start: u64,
     /// Offset in the file where the last overflow page ends.
     pub(crate) end: u64,
-    pub(crate) kind: Option<Kind>,
+    pub(crate) kind: Option<PageKind>,
     pub(crate) count: u64,
     pub(crate) overflow: u32,
     /// Whether this is the page of an inline bucket, which is inside a value of another page.
@@ -156,9 +169,9 @@ pub(crate) struct Page {
 
 impl Page {
     /// Reads page `id` of a tree and checks its header.
-    pub(crate) fn load(&mut self, bolt: &Bolt<'_>, id: u64) -> Result<(), PageError> {
+    pub(crate) fn load(&mut self, bolt: &BoltFile<'_>, id: u64) -> Result<(), PageError> {
         let page_size = u64::from(bolt.meta.page_size);
-        let start = bolt.offset_of(id);
+        let start = bolt.page_offset(id);
         self.begin(bolt, start, start + page_size)?;
         let header = self.header(bolt)?;
         if header.id != id {
@@ -176,13 +189,13 @@ impl Page {
         }
         self.id = id;
         self.inline = false;
-        self.adopt(header, start + pages * page_size)
+        self.apply_header(header, start + pages * page_size)
     }
 
     /// Reads an inline bucket's page, which occupies `start..end` within page `host`.
     pub(crate) fn load_inline(
         &mut self,
-        bolt: &Bolt<'_>,
+        bolt: &BoltFile<'_>,
         host: u64,
         start: u64,
         end: u64,
@@ -207,28 +220,28 @@ impl Page {
         }
         self.id = host;
         self.inline = true;
-        self.adopt(header, end)
+        self.apply_header(header, end)
     }
 
-    fn begin(&mut self, bolt: &Bolt<'_>, start: u64, end: u64) -> Result<(), PageError> {
+    fn begin(&mut self, bolt: &BoltFile<'_>, start: u64, end: u64) -> Result<(), PageError> {
         self.start = start;
-        self.key.forget();
-        self.value.forget();
+        self.key.invalidate();
+        self.value.invalidate();
         Ok(self
             .head
             .fill(bolt.file, start, PAGE_HEADER_BYTES as u64, end)?)
     }
 
-    fn header(&self, bolt: &Bolt<'_>) -> Result<PageHeader, PageError> {
+    fn header(&self, bolt: &BoltFile<'_>) -> Result<PageHeader, PageError> {
         let bytes = self.head.slice(self.start, PAGE_HEADER_BYTES as u64);
         PageHeader::parse(bolt.meta.byte_order, bytes)
             .ok_or_else(|| PageError::Damaged("page header is truncated".into()))
     }
 
-    fn adopt(&mut self, header: PageHeader, end: u64) -> Result<(), PageError> {
+    fn apply_header(&mut self, header: PageHeader, end: u64) -> Result<(), PageError> {
         self.kind = match header.flags {
-            FLAG_BRANCH => Some(Kind::Branch),
-            FLAG_LEAF => Some(Kind::Leaf),
+            FLAG_BRANCH => Some(PageKind::Branch),
+            FLAG_LEAF => Some(PageKind::Leaf),
             flags => {
                 return Err(PageError::Damaged(format!(
                     "page type is {}, expected branch or leaf",
@@ -246,7 +259,7 @@ impl Page {
                 end - self.start
             )));
         }
-        if self.kind == Some(Kind::Branch) && self.count == 0 {
+        if self.kind == Some(PageKind::Branch) && self.count == 0 {
             return Err(PageError::Damaged("branch page has no children".into()));
         }
         Ok(())
@@ -258,13 +271,17 @@ impl Page {
     }
 
     /// Returns element `index` after checking its bounds.
-    pub(crate) fn element(&mut self, bolt: &Bolt<'_>, index: u64) -> Result<Element, PageError> {
+    pub(crate) fn element(
+        &mut self,
+        bolt: &BoltFile<'_>,
+        index: u64,
+    ) -> Result<Element, PageError> {
         let order = bolt.meta.byte_order;
         let at = self.start + PAGE_HEADER_BYTES as u64 + index * ELEMENT_BYTES;
         let raw = self.head.get(bolt.file, at, ELEMENT_BYTES, self.end)?;
         let u32_at = |offset| order.u32_at(raw, offset).unwrap_or_default();
         let (flags, pos, key_bytes, value_bytes, child) = match self.kind {
-            Some(Kind::Branch) => {
+            Some(PageKind::Branch) => {
                 let child = order.u64_at(raw, 8).unwrap_or_default();
                 (0, u32_at(0), u32_at(4), 0, child)
             }
@@ -312,9 +329,9 @@ impl Page {
     /// buffered.
     pub(crate) fn key_and_value<'p>(
         &'p mut self,
-        bolt: &Bolt<'p>,
+        bolt: &BoltFile<'p>,
         element: &Element,
-    ) -> Result<(&'p [u8], Value<'p>), PageError> {
+    ) -> Result<(&'p [u8], ElementValue<'p>), PageError> {
         let (head, key, value) = (&mut self.head, &mut self.key, &mut self.value);
         let key = if head.holds(element.key_at, element.key_bytes) {
             head.slice(element.key_at, element.key_bytes)
@@ -323,11 +340,11 @@ impl Page {
         };
         let (at, len) = (element.value_at(), element.value_bytes);
         let value = if head.holds(at, len) {
-            Value(Inner::Whole(head.slice(at, len)))
+            ElementValue(Inner::Whole(head.slice(at, len)))
         } else if len <= WINDOW_BYTES {
-            Value(Inner::Whole(value.get(bolt.file, at, len, self.end)?))
+            ElementValue(Inner::Whole(value.get(bolt.file, at, len, self.end)?))
         } else {
-            Value(Inner::Long {
+            ElementValue(Inner::Long {
                 file: bolt.file,
                 start: at,
                 len,
@@ -339,7 +356,7 @@ impl Page {
 }
 
 /// The value of a leaf element. Large values are read in chunks.
-pub struct Value<'a>(Inner<'a>);
+pub struct ElementValue<'a>(Inner<'a>);
 
 enum Inner<'a> {
     Whole(&'a [u8]),
@@ -351,11 +368,11 @@ enum Inner<'a> {
     },
 }
 
-impl<'a> Value<'a> {
+impl<'a> ElementValue<'a> {
     /// Wraps a value that is already in memory.
     #[must_use]
-    pub fn whole(bytes: &'a [u8]) -> Self {
-        Value(Inner::Whole(bytes))
+    pub fn from_slice(bytes: &'a [u8]) -> Self {
+        ElementValue(Inner::Whole(bytes))
     }
 
     /// Returns the length in bytes.
@@ -384,7 +401,7 @@ impl<'a> Value<'a> {
 
     /// Returns up to `at_most` bytes from offset `at`, limited to 64 KiB unless the value is in
     /// memory.
-    pub fn piece(&mut self, at: u64, at_most: u64) -> Result<&[u8], Failure> {
+    pub fn chunk(&mut self, at: u64, at_most: u64) -> Result<&[u8], FileAccessError> {
         match &mut self.0 {
             Inner::Whole(bytes) => {
                 let start = (at as usize).min(bytes.len());
@@ -406,14 +423,14 @@ impl<'a> Value<'a> {
     }
 
     /// Passes the bytes in `at..end` to `each`, in as few chunks as possible.
-    pub fn pieces(
+    pub fn for_each_chunk(
         &mut self,
         mut at: u64,
         end: u64,
         mut each: impl FnMut(&[u8]),
-    ) -> Result<(), Failure> {
+    ) -> Result<(), FileAccessError> {
         while at < end {
-            let piece = self.piece(at, end - at)?;
+            let piece = self.chunk(at, end - at)?;
             if piece.is_empty() {
                 break;
             }

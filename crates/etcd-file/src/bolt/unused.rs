@@ -2,18 +2,21 @@
 
 use super::bitmap::Bitmap;
 use super::bucket::BucketRoot;
-use super::leaves::Leaves;
-use super::page::{Kind, Page, PageError, PageHeader};
-use super::{Bolt, CursorError, MAX_DEPTH};
-use crate::Failure;
+use super::leaves::LeafIndex;
+use super::page::{Page, PageError, PageHeader, PageKind};
+use super::{BoltFile, CursorError, MAX_DEPTH};
+use crate::FileAccessError;
 use std::ops::Range;
 
 const HEADER_BYTES: usize = 16;
 
 /// Returns the byte ranges of blocks of size `block_bytes` that hold no page in use. Adjacent
 /// blocks are merged, and anything past the high-water mark is excluded.
-pub fn unused_blocks(bolt: &Bolt<'_>, block_bytes: u64) -> Result<Vec<Range<u64>>, CursorError> {
-    find(bolt, block_bytes, Leaves::default())
+pub fn unused_blocks(
+    bolt: &BoltFile<'_>,
+    block_bytes: u64,
+) -> Result<Vec<Range<u64>>, CursorError> {
+    find_unused(bolt, block_bytes, LeafIndex::default())
 }
 
 /// Like [`unused_blocks`], for reads that bypass the page cache: scans the file sequentially and
@@ -21,18 +24,22 @@ pub fn unused_blocks(bolt: &Bolt<'_>, block_bytes: u64) -> Result<Vec<Range<u64>
 ///
 /// Reading page by page takes over 100,000 requests per GiB, while a cloud disk allows a few
 /// thousand per second, shared with etcd.
-pub fn unused_blocks_with_few_reads(
-    bolt: &Bolt<'_>,
+pub fn unused_blocks_sequential(
+    bolt: &BoltFile<'_>,
     block_bytes: u64,
 ) -> Result<Vec<Range<u64>>, CursorError> {
-    find(bolt, block_bytes, Leaves::of(bolt)?)
+    find_unused(bolt, block_bytes, LeafIndex::scan(bolt)?)
 }
 
-fn find(bolt: &Bolt<'_>, block_bytes: u64, leaves: Leaves) -> Result<Vec<Range<u64>>, CursorError> {
+fn find_unused(
+    bolt: &BoltFile<'_>,
+    block_bytes: u64,
+    leaves: LeafIndex,
+) -> Result<Vec<Range<u64>>, CursorError> {
     let page_size = u64::from(bolt.meta.page_size);
     let end = bolt.logical_bytes();
     let block_bytes = block_bytes.max(page_size);
-    let mut used = Used {
+    let mut used = UsedBlocks {
         bolt,
         blocks: Bitmap::new(end.div_ceil(block_bytes)),
         block_bytes,
@@ -41,11 +48,11 @@ fn find(bolt: &Bolt<'_>, block_bytes: u64, leaves: Leaves) -> Result<Vec<Range<u
     };
     used.mark(0, 2 * page_size);
     if let Some(id) = bolt.meta.freelist {
-        let start = bolt.offset_of(id);
+        let start = bolt.page_offset(id);
         let mut header = [0; HEADER_BYTES];
         bolt.file
             .read_exact_at(&mut header, start)
-            .map_err(Failure::read(start))?;
+            .map_err(FileAccessError::read(start))?;
         let header = PageHeader::parse(bolt.meta.byte_order, &header);
         let pages = header.map_or(0, |header| u64::from(header.overflow)) + 1;
         used.mark(start, start.saturating_add(pages * page_size).min(end));
@@ -63,15 +70,15 @@ fn find(bolt: &Bolt<'_>, block_bytes: u64, leaves: Leaves) -> Result<Vec<Range<u
     Ok(unused)
 }
 
-struct Used<'b, 'f> {
-    bolt: &'b Bolt<'f>,
+struct UsedBlocks<'b, 'f> {
+    bolt: &'b BoltFile<'f>,
     blocks: Bitmap,
     block_bytes: u64,
     entered: Bitmap,
-    leaves: Leaves,
+    leaves: LeafIndex,
 }
 
-impl Used<'_, '_> {
+impl UsedBlocks<'_, '_> {
     fn mark(&mut self, start: u64, end: u64) {
         for block in start / self.block_bytes..end.div_ceil(self.block_bytes) {
             self.blocks.insert(block);
@@ -96,7 +103,7 @@ impl Used<'_, '_> {
                 BucketRoot::Page(id) => id,
                 BucketRoot::Inline { .. } => host,
             };
-            let on_page = |error| CursorError::on(id, bolt.offset_of(id), error);
+            let on_page = |error| CursorError::from_page_error(id, bolt.page_offset(id), error);
             let damaged = |problem: &str| on_page(PageError::Damaged(problem.into()));
             if waiting.len() > MAX_DEPTH {
                 return Err(damaged("tree is too deep"));
@@ -111,7 +118,7 @@ impl Used<'_, '_> {
             if let BucketRoot::Page(id) = child
                 && let Some(pages) = self.leaves.pages(id)
             {
-                self.mark(bolt.offset_of(id), bolt.offset_of(id + pages));
+                self.mark(bolt.page_offset(id), bolt.page_offset(id + pages));
                 continue;
             }
             child.load(bolt, &mut page, host).map_err(on_page)?;
@@ -119,7 +126,7 @@ impl Used<'_, '_> {
             let mut below = Vec::new();
             for index in 0..page.count {
                 let element = page.element(bolt, index).map_err(on_page)?;
-                if page.kind == Some(Kind::Branch) {
+                if page.kind == Some(PageKind::Branch) {
                     below.push(BucketRoot::Page(element.child));
                 } else if element.is_bucket {
                     let (_, mut value) = page.key_and_value(bolt, &element).map_err(on_page)?;

@@ -2,14 +2,14 @@
 
 use super::key_state::KeyState;
 use super::live_keys::LiveKeys;
-use crate::failure::report;
-use crate::{Failure, Progress};
+use crate::failure::report_progress;
+use crate::{FileAccessError, Progress};
 use serde::Serialize;
 use std::cmp::Ordering;
 
 /// The effect on a key of replacing one database with another.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Change {
+pub enum KeyDifference {
     /// Only the first database has it.
     Vanishes(KeyState),
     /// Only the second database has it.
@@ -23,10 +23,10 @@ pub enum Change {
     },
 }
 
-/// The kind of a [`Change`], without the key's state.
+/// The kind of a [`KeyDifference`], without the key's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum ChangeType {
+pub enum KeyDifferenceKind {
     /// Only the first database has it.
     Vanishes,
     /// Only the second database has it.
@@ -40,13 +40,13 @@ pub enum ChangeType {
 pub fn compare(
     from: &mut LiveKeys<'_>,
     to: &mut LiveKeys<'_>,
-    on_change: &mut dyn FnMut(Change),
+    on_change: &mut dyn FnMut(KeyDifference),
     progress: Progress<'_>,
-) -> Result<u64, Failure> {
+) -> Result<u64, FileAccessError> {
     let mut unchanged = 0;
     let (mut one, mut other) = (from.next()?, to.next()?);
     loop {
-        report(progress, 1)?;
+        report_progress(progress, 1)?;
         let order = match (&one, &other) {
             (None, None) => return Ok(unchanged),
             (Some(_), None) => Ordering::Less,
@@ -64,10 +64,10 @@ pub fn compare(
             other = to.next()?;
         }
         match (taken, given) {
-            (Some(key), None) => on_change(Change::Vanishes(key)),
-            (None, Some(key)) => on_change(Change::Returns(key)),
+            (Some(key), None) => on_change(KeyDifference::Vanishes(key)),
+            (None, Some(key)) => on_change(KeyDifference::Returns(key)),
             (Some(from), Some(to)) if !from.has_same_value(&to) => {
-                on_change(Change::Differs { from, to });
+                on_change(KeyDifference::Differs { from, to });
             }
             _ => unchanged += 1,
         }

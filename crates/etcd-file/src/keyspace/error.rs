@@ -1,11 +1,11 @@
 //! Defines the errors from reading a keyspace.
 
 use super::key_state::MAX_KEY_BYTES;
-use crate::Failure;
-use crate::bolt::{CursorError, OpenError, RewriteError};
+use crate::FileAccessError;
+use crate::bolt::{BoltOpenError, CursorError, RewriteError};
 use crate::mvcc::{RecordsError, Revision};
-use crate::new_cluster::FactsError;
-use crate::raft::{TailProblem, WalError};
+use crate::new_cluster::DatabaseInfoError;
+use crate::raft::{WalError, WalTailProblem};
 
 /// An error reading a database's keys.
 #[derive(Debug, thiserror::Error)]
@@ -13,13 +13,13 @@ use crate::raft::{TailProblem, WalError};
 pub enum KeyspaceError {
     /// The file is not a database.
     #[error(transparent)]
-    Open(#[from] OpenError),
+    Open(#[from] BoltOpenError),
     /// A record can't be read.
     #[error(transparent)]
     Records(#[from] RecordsError),
     /// A small bucket can't be read.
     #[error(transparent)]
-    Facts(#[from] FactsError),
+    Facts(#[from] DatabaseInfoError),
     /// The WAL can't be read.
     #[error(transparent)]
     Log(#[from] WalError),
@@ -36,7 +36,7 @@ pub enum KeyspaceError {
     },
     /// The WAL does not continue the database.
     #[error(transparent)]
-    Tail(#[from] TailProblem),
+    Tail(#[from] WalTailProblem),
     /// More entries, or more changed keys, than fit in the memory budget.
     #[error("the WAL is too far ahead of the database to replay: more than {limit} {what}")]
     TooMuch {
@@ -49,10 +49,10 @@ pub enum KeyspaceError {
 
 impl KeyspaceError {
     /// Extracts an I/O error or cancellation, or returns any other error unchanged as `Err`.
-    pub fn failure(self) -> Result<Failure, Self> {
+    pub fn failure(self) -> Result<FileAccessError, Self> {
         match self {
             KeyspaceError::Records(RecordsError::Cursor(CursorError::Failed(failure)))
-            | KeyspaceError::Open(OpenError::Failed(failure)) => Ok(failure),
+            | KeyspaceError::Open(BoltOpenError::Failed(failure)) => Ok(failure),
             error => Err(error),
         }
     }
@@ -64,8 +64,8 @@ impl From<CursorError> for KeyspaceError {
     }
 }
 
-impl From<Failure> for KeyspaceError {
-    fn from(failure: Failure) -> Self {
+impl From<FileAccessError> for KeyspaceError {
+    fn from(failure: FileAccessError) -> Self {
         CursorError::Failed(failure).into()
     }
 }

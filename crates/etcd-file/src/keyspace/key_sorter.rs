@@ -3,7 +3,7 @@
 use super::key_state::{KeyState, is_deleted};
 use super::sorted::{SortedKeys, SortedWriter};
 use crate::sorter::Sorter;
-use crate::{Failure, ScratchSource};
+use crate::{FileAccessError, ScratchSource};
 
 /// Keeps the newest record of each key.
 pub(super) struct KeySorter<'s> {
@@ -15,21 +15,21 @@ impl<'s> KeySorter<'s> {
     pub(super) fn new(scratch: &'s dyn ScratchSource) -> Self {
         KeySorter {
             scratch,
-            sorter: Sorter::of_newest(scratch),
+            sorter: Sorter::keep_last(scratch),
         }
     }
 
     /// Adds a record, which must be newer than all previous ones.
-    pub(super) fn push(&mut self, state: &KeyState) -> Result<(), Failure> {
+    pub(super) fn push(&mut self, state: &KeyState) -> Result<(), FileAccessError> {
         let pushed = self.sorter.push(&state.key, &state.encode_numbers());
-        pushed.map_err(Failure::scratch)
+        pushed.map_err(FileAccessError::scratch)
     }
 
     /// Returns the sorted keys, omitting those whose newest record is a tombstone.
-    pub(super) fn finish(self) -> Result<SortedKeys, Failure> {
-        let mut sorted = self.sorter.finish().map_err(Failure::scratch)?;
+    pub(super) fn finish(self) -> Result<SortedKeys, FileAccessError> {
+        let mut sorted = self.sorter.finish().map_err(FileAccessError::scratch)?;
         let mut keys = SortedWriter::new(self.scratch)?;
-        while let Some((key, numbers)) = sorted.next().map_err(Failure::scratch)? {
+        while let Some((key, numbers)) = sorted.next().map_err(FileAccessError::scratch)? {
             if !is_deleted(numbers) {
                 keys.push(key, numbers)?;
             }
@@ -46,7 +46,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     #[test]
-    fn each_key_that_still_exists_is_found_in_its_newest_state() {
+    fn keeps_newest_state_of_live_keys() {
         let scratch = || -> std::io::Result<Box<dyn Scratch>> { Ok(Box::new(Vec::<u8>::new())) };
         for records in [0, 1, 40, 700u64] {
             let mut sorter = KeySorter::new(&scratch);

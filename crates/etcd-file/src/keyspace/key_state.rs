@@ -1,6 +1,6 @@
 //! Defines the newest state of a key and its encoding in scratch files.
 
-use crate::Failure;
+use crate::FileAccessError;
 use crate::mvcc::{KeyHash, Revision};
 use std::io;
 
@@ -10,8 +10,8 @@ pub(super) const KEY_LENGTH_BYTES: usize = 4;
 const FIXED_BYTES: usize = 8 * NUMBERS;
 const NUMBERS: usize = 9;
 
-/// The ID of a label in [`super::Fingerprints`].
-pub(super) type LabelNumber = u16;
+/// The ID of a label in [`super::ValueFingerprinter`].
+pub(super) type LabelId = u16;
 
 /// The newest record of a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,7 +29,7 @@ pub struct KeyState {
     /// Length of the value, in bytes.
     pub value_bytes: u64,
     pub(super) fingerprint: KeyHash,
-    pub(super) label: LabelNumber,
+    pub(super) label: LabelId,
     /// Whether the record deletes the key.
     pub(super) is_deleted: bool,
 }
@@ -52,12 +52,12 @@ impl KeyState {
     }
 
     /// Decodes a record written by [`encode`].
-    pub(super) fn decode(record: &[u8]) -> Result<Self, Failure> {
-        let key = key_of(record);
+    pub(super) fn decode(record: &[u8]) -> Result<Self, FileAccessError> {
+        let key = encoded_key(record);
         let fixed = record.get(KEY_LENGTH_BYTES + key.len()..);
         let (fields, _) = fixed.unwrap_or_default().as_chunks::<8>();
         let Some(fields) = fields.first_chunk::<NUMBERS>() else {
-            return Err(damaged());
+            return Err(corrupt_scratch_error());
         };
         let [
             main,
@@ -81,7 +81,7 @@ impl KeyState {
             lease: lease.cast_signed(),
             value_bytes,
             fingerprint: KeyHash { high, low },
-            label: (last >> 1) as LabelNumber,
+            label: (last >> 1) as LabelId,
             is_deleted: last & 1 != 0,
         })
     }
@@ -114,7 +114,7 @@ pub(super) fn is_deleted(numbers: &[u8]) -> bool {
     last.is_some_and(|last| u64::from_le_bytes(*last) & 1 != 0)
 }
 
-pub(super) fn key_of(record: &[u8]) -> &[u8] {
+pub(super) fn encoded_key(record: &[u8]) -> &[u8] {
     let Some((len, rest)) = record.split_first_chunk::<KEY_LENGTH_BYTES>() else {
         return &[];
     };
@@ -122,16 +122,16 @@ pub(super) fn key_of(record: &[u8]) -> &[u8] {
         .unwrap_or_default()
 }
 
-pub(super) fn split_first(records: &[u8]) -> Result<(&[u8], &[u8]), Failure> {
+pub(super) fn split_first(records: &[u8]) -> Result<(&[u8], &[u8]), FileAccessError> {
     let len = records.first_chunk::<KEY_LENGTH_BYTES>();
     let len = len.map(|len| u32::from_le_bytes(*len) as usize);
     len.filter(|len| *len <= MAX_KEY_BYTES)
         .and_then(|len| records.split_at_checked(KEY_LENGTH_BYTES + len + FIXED_BYTES))
-        .ok_or_else(damaged)
+        .ok_or_else(corrupt_scratch_error)
 }
 
-pub(super) fn damaged() -> Failure {
-    Failure::scratch(io::Error::new(
+pub(super) fn corrupt_scratch_error() -> FileAccessError {
+    FileAccessError::scratch(io::Error::new(
         io::ErrorKind::InvalidData,
         "the data read back differs from what was written",
     ))

@@ -1,23 +1,23 @@
 //! Merges a database's keys with the changes replayed from its WAL.
 
-use super::Replayed;
-use super::key_state::{KeyState, key_of};
-use super::replay::Changed;
+use super::ReplayOutcome;
+use super::key_state::{KeyState, encoded_key};
+use super::replay::ReplayedKey;
 use super::sorted::{SortedKeys, SortedReader};
-use crate::Failure;
+use crate::FileAccessError;
 use std::collections::btree_map::Range;
 use std::iter::Peekable;
 
 /// Iterates over live keys in key order.
 pub struct LiveKeys<'k> {
     base: SortedReader<'k>,
-    changed: Peekable<Range<'k, Vec<u8>, Option<Changed>>>,
+    changed: Peekable<Range<'k, Vec<u8>, Option<ReplayedKey>>>,
 }
 
 impl<'k> LiveKeys<'k> {
     /// Iterates over `base` with the changes in `log` applied.
     #[must_use]
-    pub fn of(base: &'k SortedKeys, log: &'k Replayed) -> Self {
+    pub fn new(base: &'k SortedKeys, log: &'k ReplayOutcome) -> Self {
         LiveKeys {
             base: base.reader(),
             changed: log.changed.range::<[u8], _>(..).peekable(),
@@ -27,7 +27,7 @@ impl<'k> LiveKeys<'k> {
     /// Returns the next key.
     // Not an `Iterator`, because iteration cannot continue after an error.
     #[allow(clippy::should_implement_trait)]
-    pub fn next(&mut self) -> Result<Option<KeyState>, Failure> {
+    pub fn next(&mut self) -> Result<Option<KeyState>, FileAccessError> {
         loop {
             let Some(record) = self.base.peek()? else {
                 match self.changed.next() {
@@ -36,7 +36,7 @@ impl<'k> LiveKeys<'k> {
                     Some((key, Some(changed))) => return Ok(Some(changed.state(key))),
                 }
             };
-            let key = key_of(record);
+            let key = encoded_key(record);
             let is_stored = |changed: &(&Vec<u8>, _)| changed.0.as_slice() <= key;
             let Some((changed_key, changed)) = self.changed.next_if(is_stored) else {
                 return self.base.next()?.map(KeyState::decode).transpose();

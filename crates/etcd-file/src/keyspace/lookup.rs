@@ -4,17 +4,17 @@
 //! known. Otherwise a full scan is needed.
 
 use super::error::KeyspaceError;
-use crate::bolt::{Bolt, Value};
+use crate::bolt::{BoltFile, ElementValue};
 use crate::mvcc::buckets::KEY_BUCKET;
-use crate::mvcc::{KeyValue, RecordKey, RecordsError, Revision, each_record, user_record};
-use crate::{Failure, ReadAhead, ReadAt};
+use crate::mvcc::{KeyValue, RecordKey, RecordsError, Revision, decode_record, for_each_record};
+use crate::{FileAccessError, ReadAhead, ReadAt};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 const MAX_KEYS: usize = 100_000;
 
 /// Selects the keys to read.
-pub struct Wanted<'w> {
+pub struct KeyFilter<'w> {
     /// Returns whether to select a key.
     pub is_wanted: &'w dyn Fn(&[u8]) -> bool,
     /// The length of the longest selected key.
@@ -31,35 +31,35 @@ pub fn newest_values(
     max_bytes: u64,
 ) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, KeyspaceError> {
     let longest = keys.iter().map(|key| key.len() as u64).max();
-    let wanted = Wanted {
+    let wanted = KeyFilter {
         is_wanted: &|key| keys.contains(key),
         max_key_bytes: longest.unwrap_or_default(),
         max_value_bytes: max_bytes,
     };
-    newest(database, &wanted, <[u8]>::to_vec)
+    map_newest_values(database, &wanted, <[u8]>::to_vec)
 }
 
 /// Reads the newest values of up to 100,000 selected keys in one scan, and maps each through
 /// `part_of`.
-pub fn newest<T>(
+pub fn map_newest_values<T>(
     database: &dyn ReadAt,
-    wanted: &Wanted<'_>,
+    wanted: &KeyFilter<'_>,
     part_of: impl Fn(&[u8]) -> T,
 ) -> Result<BTreeMap<Vec<u8>, T>, KeyspaceError> {
-    let database = ReadAhead::of(database).map_err(Failure::read(0))?;
-    let bolt = &Bolt::open(&database)?;
+    let database = ReadAhead::new(database).map_err(FileAccessError::read(0))?;
+    let bolt = &BoltFile::open(&database)?;
     let mut found = BTreeMap::new();
-    each_record(
+    for_each_record(
         bolt,
         i64::MAX,
         &mut |_| ControlFlow::Continue(()),
         |record_key, _, value| {
-            let record = user_record(&record_key, value)?;
+            let record = decode_record(&record_key, value)?;
             let key_bytes = record.key.end - record.key.start;
             if key_bytes > wanted.max_key_bytes {
                 return Ok::<_, KeyspaceError>(());
             }
-            let key = value.piece(record.key.start, key_bytes)?.to_vec();
+            let key = value.chunk(record.key.start, key_bytes)?.to_vec();
             if !(wanted.is_wanted)(&key) {
                 return Ok(());
             }
@@ -68,7 +68,7 @@ pub fn newest<T>(
                 found.remove(&key);
                 return Ok(());
             }
-            let content = content_of(&record, value)?;
+            let content = read_user_value(&record, value)?;
             if found.len() < MAX_KEYS || found.contains_key(&key) {
                 found.insert(key, part_of(&content));
             }
@@ -85,7 +85,7 @@ pub fn values_at(
     keys: &BTreeMap<Vec<u8>, i64>,
     max_bytes: u64,
 ) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, KeyspaceError> {
-    let bolt = &Bolt::open(database)?;
+    let bolt = &BoltFile::open(database)?;
     let mut found = BTreeMap::new();
     let Some(mut records) = bolt.cursor(KEY_BUCKET)? else {
         return Ok(found);
@@ -103,24 +103,27 @@ pub fn values_at(
             if record_key.revision.main != *revision {
                 break;
             }
-            let record = user_record(&record_key, &mut item.value)?;
+            let record = decode_record(&record_key, &mut item.value)?;
             let key_bytes = record.key.end - record.key.start;
             if key_bytes != key.len() as u64
-                || item.value.piece(record.key.start, key_bytes)? != key
+                || item.value.chunk(record.key.start, key_bytes)? != key
             {
                 continue;
             }
             if !record_key.tombstone && record.value.end - record.value.start <= max_bytes {
-                found.insert(key.clone(), content_of(&record, &mut item.value)?);
+                found.insert(key.clone(), read_user_value(&record, &mut item.value)?);
             }
         }
     }
     Ok(found)
 }
 
-fn content_of(record: &KeyValue, value: &mut Value<'_>) -> Result<Vec<u8>, Failure> {
+fn read_user_value(
+    record: &KeyValue,
+    value: &mut ElementValue<'_>,
+) -> Result<Vec<u8>, FileAccessError> {
     let (start, end) = (record.value.start, record.value.end);
     let mut content = Vec::with_capacity((end - start) as usize);
-    value.pieces(start, end, |piece| content.extend_from_slice(piece))?;
+    value.for_each_chunk(start, end, |piece| content.extend_from_slice(piece))?;
     Ok(content)
 }

@@ -2,7 +2,7 @@
 //!
 //! etcd stores every change in revision order, but a comparison needs the newest record of each key
 //! in key order. So the records are sorted in a scratch file ([`read`]), overlaid with the changes
-//! from the WAL ([`Replayed`]) and compared in one merge pass ([`compare`]).
+//! from the WAL ([`ReplayOutcome`]) and compared in one merge pass ([`compare`]).
 
 mod compare;
 mod error;
@@ -16,13 +16,13 @@ mod select;
 mod sorted;
 mod sources;
 
-pub use compare::{Change, ChangeType, compare};
+pub use compare::{KeyDifference, KeyDifferenceKind, compare};
 pub use error::KeyspaceError;
 pub use key_state::{KeyState, MAX_KEY_BYTES};
 pub use live_keys::LiveKeys;
-pub use lookup::{Wanted, newest, newest_values, values_at};
+pub use lookup::{KeyFilter, map_newest_values, newest_values, values_at};
 pub use read::read;
-pub use replay::{Replayed, Stopped, replay, replay_up_to};
+pub use replay::{ReplayOutcome, ReplayStop, replay, replay_up_to};
 pub use select::{RecordsByRevision, select};
 pub use sorted::SortedKeys;
-pub use sources::{Fingerprints, LabelOf};
+pub use sources::{LabelFn, ValueFingerprinter};

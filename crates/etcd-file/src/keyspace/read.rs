@@ -4,32 +4,32 @@ use super::error::KeyspaceError;
 use super::key_sorter::KeySorter;
 use super::key_state::{KeyState, MAX_KEY_BYTES};
 use super::sorted::SortedKeys;
-use super::sources::{Fingerprints, PREFIX_BYTES};
-use crate::bolt::{Bolt, Value};
-use crate::mvcc::{KeyValue, RecordKey, Revision, each_record, user_record};
-use crate::{Failure, Progress, ReadAhead, ReadAt, ScratchSource};
+use super::sources::{PREFIX_BYTES, ValueFingerprinter};
+use crate::bolt::{BoltFile, ElementValue};
+use crate::mvcc::{KeyValue, RecordKey, Revision, decode_record, for_each_record};
+use crate::{FileAccessError, Progress, ReadAhead, ReadAt, ScratchSource};
 
 /// Reads a database's live keys and fingerprints their values.
 pub fn read(
     database: &dyn ReadAt,
-    fingerprints: &mut Fingerprints,
+    fingerprints: &mut ValueFingerprinter,
     scratch: &dyn ScratchSource,
     progress: Progress<'_>,
 ) -> Result<SortedKeys, KeyspaceError> {
-    let database = ReadAhead::of(database).map_err(Failure::read(0))?;
-    let bolt = &Bolt::open(&database)?;
+    let database = ReadAhead::new(database).map_err(FileAccessError::read(0))?;
+    let bolt = &BoltFile::open(&database)?;
     let mut sorter = KeySorter::new(scratch);
-    each_record(bolt, i64::MAX, progress, |key, _, value| {
-        let record = user_record(&key, value)?;
+    for_each_record(bolt, i64::MAX, progress, |key, _, value| {
+        let record = decode_record(&key, value)?;
         let user_key = user_key(value, &record, key.revision)?;
-        let state = state_of(&key, &record, user_key, value, fingerprints)?;
+        let state = to_key_state(&key, &record, user_key, value, fingerprints)?;
         Ok::<_, KeyspaceError>(sorter.push(&state)?)
     })?;
     Ok(sorter.finish()?)
 }
 
 fn user_key(
-    value: &mut Value<'_>,
+    value: &mut ElementValue<'_>,
     record: &KeyValue,
     revision: Revision,
 ) -> Result<Vec<u8>, KeyspaceError> {
@@ -41,22 +41,22 @@ fn user_key(
         });
     }
     let mut key = Vec::with_capacity(found_bytes as usize);
-    value.pieces(record.key.start, record.key.end, |piece| {
+    value.for_each_chunk(record.key.start, record.key.end, |piece| {
         key.extend_from_slice(piece);
     })?;
     Ok(key)
 }
 
-fn state_of(
+fn to_key_state(
     record_key: &RecordKey,
     record: &KeyValue,
     key: Vec<u8>,
-    value: &mut Value<'_>,
-    fingerprints: &mut Fingerprints,
-) -> Result<KeyState, Failure> {
+    value: &mut ElementValue<'_>,
+    fingerprints: &mut ValueFingerprinter,
+) -> Result<KeyState, FileAccessError> {
     let (at, end) = (record.value.start, record.value.end);
-    let fingerprint = fingerprints.of(value, at, end)?;
-    let prefix = value.piece(at, (end - at).min(PREFIX_BYTES))?;
+    let fingerprint = fingerprints.fingerprint(value, at, end)?;
+    let prefix = value.chunk(at, (end - at).min(PREFIX_BYTES))?;
     Ok(KeyState {
         key,
         mod_revision: record_key.revision,
@@ -65,7 +65,7 @@ fn state_of(
         lease: record.lease,
         value_bytes: end - at,
         fingerprint,
-        label: fingerprints.number(prefix),
+        label: fingerprints.intern_label(prefix),
         is_deleted: record_key.tombstone,
     })
 }

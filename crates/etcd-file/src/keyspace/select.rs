@@ -4,10 +4,10 @@ use super::error::KeyspaceError;
 use super::key_sorter::KeySorter;
 use super::key_state::KeyState;
 use super::sorted::SortedKeys;
-use crate::bolt::{Bolt, Cursor};
+use crate::bolt::{BoltFile, Cursor};
 use crate::mvcc::buckets::KEY_BUCKET;
-use crate::mvcc::{KeyHash, Revision, each_record, user_record};
-use crate::{Failure, Progress, ReadAhead, ReadAt, ScratchSource};
+use crate::mvcc::{KeyHash, Revision, decode_record, for_each_record};
+use crate::{FileAccessError, Progress, ReadAhead, ReadAt, ScratchSource};
 
 /// Longer keys are skipped. Kubernetes keys are under 1 KiB.
 const MAX_SELECTED_KEY_BYTES: u64 = 4096;
@@ -20,16 +20,16 @@ pub fn select(
     scratch: &dyn ScratchSource,
     progress: Progress<'_>,
 ) -> Result<SortedKeys, KeyspaceError> {
-    let database = ReadAhead::of(database).map_err(Failure::read(0))?;
-    let bolt = &Bolt::open(&database)?;
+    let database = ReadAhead::new(database).map_err(FileAccessError::read(0))?;
+    let bolt = &BoltFile::open(&database)?;
     let mut sorter = KeySorter::new(scratch);
-    each_record(bolt, i64::MAX, progress, |record_key, _, value| {
-        let record = user_record(&record_key, value)?;
+    for_each_record(bolt, i64::MAX, progress, |record_key, _, value| {
+        let record = decode_record(&record_key, value)?;
         let key_bytes = record.key.end - record.key.start;
         if key_bytes > MAX_SELECTED_KEY_BYTES {
             return Ok::<_, KeyspaceError>(());
         }
-        let key = value.piece(record.key.start, key_bytes)?;
+        let key = value.chunk(record.key.start, key_bytes)?;
         if !is_wanted(key) {
             return Ok(());
         }
@@ -57,7 +57,7 @@ pub struct RecordsByRevision<'b, 'f> {
 
 impl<'b, 'f> RecordsByRevision<'b, 'f> {
     /// Creates a reader that omits records larger than `max_bytes`.
-    pub fn of(bolt: &'b Bolt<'f>, max_bytes: u64) -> Result<Self, KeyspaceError> {
+    pub fn new(bolt: &'b BoltFile<'f>, max_bytes: u64) -> Result<Self, KeyspaceError> {
         let records = bolt.cursor(KEY_BUCKET)?;
         Ok(RecordsByRevision { records, max_bytes })
     }
@@ -78,7 +78,7 @@ impl<'b, 'f> RecordsByRevision<'b, 'f> {
         }
         let mut stored = Vec::with_capacity(bytes as usize);
         item.value
-            .pieces(0, bytes, |piece| stored.extend_from_slice(piece))?;
+            .for_each_chunk(0, bytes, |piece| stored.extend_from_slice(piece))?;
         Ok(Some(stored))
     }
 }

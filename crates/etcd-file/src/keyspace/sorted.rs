@@ -2,9 +2,10 @@
 //! which allows binary search.
 
 use super::key_state::{
-    KEY_LENGTH_BYTES, KeyState, MAX_KEY_BYTES, damaged, encode, key_of, split_first,
+    KEY_LENGTH_BYTES, KeyState, MAX_KEY_BYTES, corrupt_scratch_error, encode, encoded_key,
+    split_first,
 };
-use crate::{Failure, Scratch, ScratchSource};
+use crate::{FileAccessError, Scratch, ScratchSource};
 
 const BLOCK_BYTES: usize = 2 * MAX_KEY_BYTES;
 const USED_BYTES: usize = 4;
@@ -21,10 +22,10 @@ pub(super) struct SortedWriter {
 }
 
 impl SortedWriter {
-    pub(super) fn new(scratch: &dyn ScratchSource) -> Result<Self, Failure> {
+    pub(super) fn new(scratch: &dyn ScratchSource) -> Result<Self, FileAccessError> {
         Ok(SortedWriter {
             sorted: SortedKeys {
-                file: scratch.create().map_err(Failure::scratch)?,
+                file: scratch.create().map_err(FileAccessError::scratch)?,
                 blocks: 0,
             },
             block: vec![0; USED_BYTES],
@@ -32,7 +33,7 @@ impl SortedWriter {
     }
 
     /// Appends a record, whose key must be greater than the previous one.
-    pub(super) fn push(&mut self, key: &[u8], numbers: &[u8]) -> Result<(), Failure> {
+    pub(super) fn push(&mut self, key: &[u8], numbers: &[u8]) -> Result<(), FileAccessError> {
         if self.block.len() + KEY_LENGTH_BYTES + key.len() + numbers.len() > BLOCK_BYTES {
             self.flush()?;
         }
@@ -40,20 +41,20 @@ impl SortedWriter {
         Ok(())
     }
 
-    fn flush(&mut self) -> Result<(), Failure> {
+    fn flush(&mut self) -> Result<(), FileAccessError> {
         let used = (self.block.len() as u32).to_le_bytes();
         if let Some(place) = self.block.first_chunk_mut() {
             *place = used;
         }
         self.block.resize(BLOCK_BYTES, 0);
         let written = self.sorted.file.append(&self.block);
-        written.map_err(Failure::scratch)?;
+        written.map_err(FileAccessError::scratch)?;
         self.sorted.blocks += 1;
         self.block.truncate(USED_BYTES);
         Ok(())
     }
 
-    pub(super) fn finish(mut self) -> Result<SortedKeys, Failure> {
+    pub(super) fn finish(mut self) -> Result<SortedKeys, FileAccessError> {
         if self.block.len() > USED_BYTES {
             self.flush()?;
         }
@@ -73,14 +74,14 @@ impl SortedKeys {
     }
 
     /// Returns a reader at the first key that is at least `key`.
-    pub(super) fn reader_from(&self, key: &[u8]) -> Result<SortedReader<'_>, Failure> {
+    pub(super) fn reader_from(&self, key: &[u8]) -> Result<SortedReader<'_>, FileAccessError> {
         let mut reader = self.reader();
         // Find the last block whose first key is at most `key`.
         let (mut low, mut high) = (0, self.blocks);
         while low < high {
             let middle = low + (high - low) / 2;
             reader.load_start(middle)?;
-            if key_of(reader.rest()) <= key {
+            if encoded_key(reader.rest()) <= key {
                 low = middle + 1
             } else {
                 high = middle
@@ -90,7 +91,7 @@ impl SortedKeys {
         reader.used = 0;
         reader.next_block = low.saturating_sub(1);
         while let Some(record) = reader.peek()? {
-            if key_of(record) >= key {
+            if encoded_key(record) >= key {
                 break;
             }
             reader.next()?;
@@ -98,10 +99,10 @@ impl SortedKeys {
         Ok(reader)
     }
 
-    pub(super) fn get(&self, key: &[u8]) -> Result<Option<KeyState>, Failure> {
+    pub(super) fn get(&self, key: &[u8]) -> Result<Option<KeyState>, FileAccessError> {
         let mut reader = self.reader_from(key)?;
         match reader.next()? {
-            Some(record) if key_of(record) == key => KeyState::decode(record).map(Some),
+            Some(record) if encoded_key(record) == key => KeyState::decode(record).map(Some),
             _ => Ok(None),
         }
     }
@@ -117,18 +118,18 @@ pub(super) struct SortedReader<'k> {
 }
 
 impl SortedReader<'_> {
-    fn load(&mut self, block: u64) -> Result<(), Failure> {
+    fn load(&mut self, block: u64) -> Result<(), FileAccessError> {
         self.block.resize(BLOCK_BYTES, 0);
         let offset = block * BLOCK_BYTES as u64;
         let read = self.sorted.file.read_exact_at(&mut self.block, offset);
-        read.map_err(Failure::scratch)?;
+        read.map_err(FileAccessError::scratch)?;
         let used = self
             .block
             .first_chunk()
             .map(|used| u32::from_le_bytes(*used));
         self.used = used.unwrap_or_default() as usize;
         if self.used > BLOCK_BYTES {
-            return Err(damaged());
+            return Err(corrupt_scratch_error());
         }
         self.at = USED_BYTES;
         self.next_block = block + 1;
@@ -136,12 +137,12 @@ impl SortedReader<'_> {
     }
 
     /// Loads the first record of a block, which is enough to compare its key.
-    fn load_start(&mut self, block: u64) -> Result<(), Failure> {
+    fn load_start(&mut self, block: u64) -> Result<(), FileAccessError> {
         const START_BYTES: usize = 1024;
         self.block.resize(START_BYTES, 0);
         let offset = block * BLOCK_BYTES as u64;
         let read = self.sorted.file.read_exact_at(&mut self.block, offset);
-        read.map_err(Failure::scratch)?;
+        read.map_err(FileAccessError::scratch)?;
         self.at = USED_BYTES;
         self.used = START_BYTES;
         match split_first(self.rest()) {
@@ -154,7 +155,7 @@ impl SortedReader<'_> {
         self.block.get(self.at..self.used).unwrap_or_default()
     }
 
-    pub(super) fn peek(&mut self) -> Result<Option<&[u8]>, Failure> {
+    pub(super) fn peek(&mut self) -> Result<Option<&[u8]>, FileAccessError> {
         if self.at >= self.used {
             if self.next_block >= self.sorted.blocks {
                 return Ok(None);
@@ -165,7 +166,7 @@ impl SortedReader<'_> {
         Ok(Some(record))
     }
 
-    pub(super) fn next(&mut self) -> Result<Option<&[u8]>, Failure> {
+    pub(super) fn next(&mut self) -> Result<Option<&[u8]>, FileAccessError> {
         let Some(len) = self.peek()?.map(<[u8]>::len) else {
             return Ok(None);
         };

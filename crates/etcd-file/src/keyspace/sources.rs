@@ -1,8 +1,8 @@
 //! Fingerprints and labels values, so that databases can be compared without keeping their values.
 
-use super::key_state::{KeyState, LabelNumber};
-use crate::Failure;
-use crate::bolt::Value;
+use super::key_state::{KeyState, LabelId};
+use crate::FileAccessError;
+use crate::bolt::ElementValue;
 use crate::mvcc::{KeyHash, KeyHasher};
 use std::collections::HashMap;
 
@@ -13,33 +13,33 @@ const MAX_LABELS: usize = 4096;
 
 /// Labels a value from its first 512 bytes. Returns `None` if the value is unrecognized, or an
 /// empty label if it is recognized but has no name.
-pub type LabelOf = fn(&[u8]) -> Option<&str>;
+pub type LabelFn = fn(&[u8]) -> Option<&str>;
 
-const NO_LABEL: LabelNumber = 0;
-const EMPTY: LabelNumber = 1;
-const FIRST_TEXT: LabelNumber = 2;
+const NO_LABEL: LabelId = 0;
+const EMPTY: LabelId = 1;
+const FIRST_TEXT: LabelId = 2;
 
 /// Computes fingerprints and labels for values. The hash key is random so that no tenant can craft
 /// a collision, which means that only keys read with the same instance are comparable.
-pub struct Fingerprints {
+pub struct ValueFingerprinter {
     hasher: KeyHasher,
-    label_of: LabelOf,
-    numbers: HashMap<String, LabelNumber>,
+    label_of: LabelFn,
+    numbers: HashMap<String, LabelId>,
     texts: Vec<String>,
 }
 
-impl Default for Fingerprints {
+impl Default for ValueFingerprinter {
     /// Creates an instance that assigns no labels.
     fn default() -> Self {
-        Fingerprints::new(|_| None)
+        ValueFingerprinter::new(|_| None)
     }
 }
 
-impl Fingerprints {
+impl ValueFingerprinter {
     /// Creates an instance with a fresh random hash key.
     #[must_use]
-    pub fn new(label_of: LabelOf) -> Self {
-        Fingerprints {
+    pub fn new(label_of: LabelFn) -> Self {
+        ValueFingerprinter {
             hasher: KeyHasher::new(),
             label_of,
             numbers: HashMap::new(),
@@ -48,12 +48,17 @@ impl Fingerprints {
     }
 
     /// Hashes the bytes `at..end` of a value.
-    pub(super) fn of(&self, value: &mut Value<'_>, at: u64, end: u64) -> Result<KeyHash, Failure> {
-        self.hasher.hash(|each| value.pieces(at, end, each))
+    pub(super) fn fingerprint(
+        &self,
+        value: &mut ElementValue<'_>,
+        at: u64,
+        end: u64,
+    ) -> Result<KeyHash, FileAccessError> {
+        self.hasher.hash(|each| value.for_each_chunk(at, end, each))
     }
 
     /// Returns the label ID for a value that starts with `prefix`.
-    pub(super) fn number(&mut self, prefix: &[u8]) -> LabelNumber {
+    pub(super) fn intern_label(&mut self, prefix: &[u8]) -> LabelId {
         let text = match (self.label_of)(prefix) {
             None => return NO_LABEL,
             Some("") => return EMPTY,
@@ -65,7 +70,7 @@ impl Fingerprints {
         if self.texts.len() >= MAX_LABELS {
             return EMPTY;
         }
-        let number = FIRST_TEXT + self.texts.len() as LabelNumber;
+        let number = FIRST_TEXT + self.texts.len() as LabelId;
         self.texts.push(text.into());
         self.numbers.insert(text.into(), number);
         number

@@ -4,26 +4,26 @@
 //! table.
 
 use super::buckets::KEY_BUCKET;
-use super::gaps::Gaps;
+use super::gaps::GapDetector;
 use super::keys::{KeyObserver, KeyRecord};
-use crate::Failure;
+use crate::FileAccessError;
 use crate::finding::{Finding, Findings};
 
 /// Checks each record against the key's previous record, and tracks missing records.
 #[derive(Default)]
-pub(super) struct Chains {
-    pub(super) gaps: Gaps,
+pub(super) struct ChainChecker {
+    pub(super) gaps: GapDetector,
     /// The first problems, for messages. Further problems are only counted.
     broken: Vec<String>,
     broken_records: u64,
 }
 
-impl Chains {
-    const KEPT: usize = 10;
+impl ChainChecker {
+    const MAX_KEPT: usize = 10;
 
     /// Adds the problems to `findings`. Returns the gaps, which can be evaluated only once the
     /// compact revision is known.
-    pub(super) fn report(self, findings: &mut Findings) -> Gaps {
+    pub(super) fn report(self, findings: &mut Findings) -> GapDetector {
         let more = self.broken_records.saturating_sub(self.broken.len() as u64);
         for problem in self.broken {
             findings.push(Finding::error(problem).in_bucket(KEY_BUCKET));
@@ -38,7 +38,7 @@ impl Chains {
     }
 }
 
-impl KeyObserver for Chains {
+impl KeyObserver for ChainChecker {
     fn record(&mut self, before: Option<&KeyRecord>, record: &KeyRecord) {
         let Some(before) = before else {
             self.gaps.first_of_key(record);
@@ -79,12 +79,12 @@ impl KeyObserver for Chains {
             return;
         };
         self.broken_records += 1;
-        if self.broken.len() < Self::KEPT {
+        if self.broken.len() < Self::MAX_KEPT {
             self.broken.push(problem);
         }
     }
 
-    fn newest(&mut self, _: &KeyRecord) -> Result<(), Failure> {
+    fn newest(&mut self, _: &KeyRecord) -> Result<(), FileAccessError> {
         Ok(())
     }
 }

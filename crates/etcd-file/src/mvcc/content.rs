@@ -3,14 +3,14 @@
 //! This runs as a visitor of the structural check, so the file is read only once.
 
 use super::buckets::{KEY_BUCKET, LEASE_BUCKET, META_BUCKET};
-use super::chains::Chains;
-use super::keys::{KeyHasher, KeyObserver, KeyRecord, Keys};
-use super::noticed::Noticed;
-use super::start::{self, NO_SPACE, Problem};
-use super::{DecodeError, KeyValue, RecordKey, Revision};
-use crate::bolt::{Bolt, CursorError, Entry, Visitor};
+use super::chains::ChainChecker;
+use super::keys::{KeyHasher, KeyObserver, KeyRecord, KeyTracker};
+use super::noticed::CapturedValues;
+use super::start::{self, NO_SPACE, StartupProblem};
+use super::{KeyValue, KeyValueDecodeError, RecordKey, Revision};
+use crate::bolt::{BoltFile, BucketEntry, BucketVisitor, CursorError};
 use crate::finding::{Finding, Findings, printable};
-use crate::{Failure, ScratchSource};
+use crate::{FileAccessError, ScratchSource};
 use crc32c::crc32c_append;
 
 /// Half the largest possible revision, leaving room for a revision bump. etcd crashes at the
@@ -19,7 +19,7 @@ const MAX_REVISION: i64 = 1 << 62;
 
 /// A summary of a database's content.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Summary {
+pub struct ContentSummary {
     /// The hash that `etcdutl snapshot status` shows: CRC-32C over all buckets, keys and values.
     pub status_hash: u32,
     /// The revision of the last record, which `etcdutl snapshot status` shows; 0 without records.
@@ -45,7 +45,7 @@ pub struct Summary {
     /// The size of the pages in use, which is what remains after defragmentation.
     pub in_use_bytes: u64,
     /// The newest values of the requested keys.
-    pub noticed: Noticed,
+    pub noticed: CapturedValues,
     /// Marks the records that hold live values, for HashKV.
     pub(super) live_records: LiveRecords,
 }
@@ -57,7 +57,7 @@ pub(super) struct LiveRecords(Option<Vec<u64>>);
 impl LiveRecords {
     pub(super) const MAX: u64 = 1 << 26;
 
-    fn none_of(records: u64) -> Self {
+    fn new(records: u64) -> Self {
         let words = records.div_ceil(64) as usize;
         LiveRecords((records <= Self::MAX).then(|| vec![0; words]))
     }
@@ -96,10 +96,10 @@ enum Bucket {
 }
 
 /// Checks and summarizes a database's content.
-pub struct Content<'s> {
+pub struct ContentChecker<'s> {
     hasher: KeyHasher,
-    keys: Keys<'s>,
-    chains: Chains,
+    keys: KeyTracker<'s>,
+    chains: ChainChecker,
     bucket: Bucket,
     bucket_name: Vec<u8>,
     has_key_bucket: bool,
@@ -114,17 +114,17 @@ pub struct Content<'s> {
     cluster_version: Option<String>,
     members: u64,
     is_out_of_space: bool,
-    noticed: Noticed,
+    noticed: CapturedValues,
     findings: Findings,
 }
 
-impl<'s> Content<'s> {
+impl<'s> ContentChecker<'s> {
     /// Creates a checker that spills keys to `scratch` and captures the values of `noticed`.
-    pub fn new(scratch: &'s dyn ScratchSource, noticed: Noticed) -> Self {
-        Content {
+    pub fn new(scratch: &'s dyn ScratchSource, noticed: CapturedValues) -> Self {
+        ContentChecker {
             hasher: KeyHasher::new(),
-            keys: Keys::new(scratch),
-            chains: Chains::default(),
+            keys: KeyTracker::new(scratch),
+            chains: ChainChecker::default(),
             bucket: Bucket::Other,
             bucket_name: Vec::new(),
             has_key_bucket: false,
@@ -146,7 +146,10 @@ impl<'s> Content<'s> {
 
     /// Completes the check. Returns the summary, the content findings and the missing-record
     /// findings.
-    pub fn finish(self, bolt: &Bolt<'_>) -> Result<(Summary, Findings, Findings), Failure> {
+    pub fn finish(
+        self,
+        bolt: &BoltFile<'_>,
+    ) -> Result<(ContentSummary, Findings, Findings), FileAccessError> {
         let mut findings = self.findings;
         let in_bucket = |bucket: &[u8], problem: String| Finding::error(problem).in_bucket(bucket);
         for (name, exists) in [
@@ -180,17 +183,17 @@ impl<'s> Content<'s> {
             findings.push(in_bucket(META_BUCKET, problem).as_warning());
         }
 
-        let Content {
+        let ContentChecker {
             keys, mut chains, ..
         } = self;
-        let mut observer = LiveKeys {
+        let mut observer = LiveKeyCounter {
             chains: &mut chains,
             live_keys: 0,
-            live_records: LiveRecords::none_of(self.records),
-            leases: Leases::new(bolt)?,
+            live_records: LiveRecords::new(self.records),
+            leases: LeaseLookup::new(bolt)?,
         };
         keys.finish(&mut observer)?;
-        let LiveKeys {
+        let LiveKeyCounter {
             live_keys,
             live_records,
             leases,
@@ -206,7 +209,7 @@ impl<'s> Content<'s> {
         }
         let compact_revision = finished.max(scheduled);
         let missing = chains.report(&mut findings).report(compact_revision);
-        let summary = Summary {
+        let summary = ContentSummary {
             status_hash: self.status_hash,
             revision,
             current_revision: revision.max(finished).max(scheduled).max(1),
@@ -226,7 +229,7 @@ impl<'s> Content<'s> {
         Ok((summary, findings, missing))
     }
 
-    fn record(&mut self, entry: &mut Entry<'_>) -> Result<(), Failure> {
+    fn record(&mut self, entry: &mut BucketEntry<'_>) -> Result<(), FileAccessError> {
         let (page, offset_bytes) = (entry.page, entry.offset_bytes);
         let mut report = |problem: String| {
             self.findings.push(
@@ -268,7 +271,7 @@ impl<'s> Content<'s> {
         }
         let kv = match KeyValue::decode(&mut entry.value) {
             Ok(kv) => kv,
-            Err(DecodeError::Failed(failure)) => return Err(failure),
+            Err(KeyValueDecodeError::Failed(failure)) => return Err(failure),
             Err(error) => {
                 report(format!("record at revision {revision}: {error}"));
                 return Ok(());
@@ -303,7 +306,7 @@ impl<'s> Content<'s> {
         self.noticed.record(&kv, tombstone, value)?;
         let key = self
             .hasher
-            .hash(|each| value.pieces(kv.key.start, kv.key.end, each))?;
+            .hash(|each| value.for_each_chunk(kv.key.start, kv.key.end, each))?;
         let record = KeyRecord {
             revision: revision.main,
             index,
@@ -315,7 +318,7 @@ impl<'s> Content<'s> {
         self.keys.push(key, record, &mut self.chains)
     }
 
-    fn meta(&mut self, entry: &Entry<'_>) {
+    fn meta(&mut self, entry: &BucketEntry<'_>) {
         let mut report = |problem: String| {
             self.findings.push(
                 Finding::error(problem)
@@ -352,7 +355,7 @@ impl<'s> Content<'s> {
             }
             b"storageVersion" => {
                 self.storage_version = Some(printable(value));
-                if let Err(problem) = start::storage_version(value) {
+                if let Err(problem) = start::check_storage_version(value) {
                     self.add(entry, problem);
                 }
             }
@@ -360,13 +363,13 @@ impl<'s> Content<'s> {
         }
     }
 
-    fn member(&mut self, entry: &Entry<'_>) {
+    fn member(&mut self, entry: &BucketEntry<'_>) {
         #[derive(serde::Deserialize)]
         struct Member {
             id: u64,
         }
         self.members += 1;
-        if let Err(problem) = start::member_id(entry.key) {
+        if let Err(problem) = start::check_member_id(entry.key) {
             self.add(entry, problem);
             return;
         }
@@ -388,26 +391,30 @@ impl<'s> Content<'s> {
 
     /// Checks a value that etcd decodes at startup. The size limit is far above etcd's request
     /// limit.
-    fn decoded_at_start(&mut self, bucket: Bucket, entry: &mut Entry<'_>) -> Result<(), Failure> {
+    fn check_startup_value(
+        &mut self,
+        bucket: Bucket,
+        entry: &mut BucketEntry<'_>,
+    ) -> Result<(), FileAccessError> {
         const MAX_BYTES: u64 = 16 << 20;
         let (key, len) = (entry.key, entry.value.len());
         let mut value = Vec::new();
         if len <= MAX_BYTES {
             entry
                 .value
-                .pieces(0, len, |piece| value.extend_from_slice(piece))?;
+                .for_each_chunk(0, len, |piece| value.extend_from_slice(piece))?;
         } else {
             let problem = format!("value is {len} bytes, expected at most {MAX_BYTES}");
-            self.add(entry, Problem::Error(problem));
+            self.add(entry, StartupProblem::Error(problem));
             return Ok(());
         }
         let checked = match bucket {
-            Bucket::Lease => start::lease(key, &value),
-            Bucket::Auth => start::auth(key, &value),
-            Bucket::AuthUsers => start::user(key, &value),
-            Bucket::AuthRoles => start::role(key, &value),
-            Bucket::MembersRemoved => start::member_id(key),
-            Bucket::Alarm => start::alarm(key).and_then(|(member, alarm)| {
+            Bucket::Lease => start::check_lease(key, &value),
+            Bucket::Auth => start::check_auth(key, &value),
+            Bucket::AuthUsers => start::check_user(key, &value),
+            Bucket::AuthRoles => start::check_role(key, &value),
+            Bucket::MembersRemoved => start::check_member_id(key),
+            Bucket::Alarm => start::parse_alarm(key).and_then(|(member, alarm)| {
                 self.is_out_of_space |= alarm == NO_SPACE;
                 Err(alarm_warning(member, alarm))
             }),
@@ -415,7 +422,7 @@ impl<'s> Content<'s> {
                 if key == b"clusterVersion" {
                     self.cluster_version = Some(printable(&value));
                 }
-                start::cluster(key, &value)
+                start::check_cluster(key, &value)
             }
         };
         if let Err(problem) = checked {
@@ -424,10 +431,10 @@ impl<'s> Content<'s> {
         Ok(())
     }
 
-    fn add(&mut self, entry: &Entry<'_>, problem: Problem) {
+    fn add(&mut self, entry: &BucketEntry<'_>, problem: StartupProblem) {
         let finding = match problem {
-            Problem::Error(problem) => Finding::error(problem),
-            Problem::Warning(problem) => Finding::error(problem).as_warning(),
+            StartupProblem::Error(problem) => Finding::error(problem),
+            StartupProblem::Warning(problem) => Finding::error(problem).as_warning(),
         };
         self.findings.push(
             finding
@@ -437,16 +444,16 @@ impl<'s> Content<'s> {
     }
 }
 
-fn alarm_warning(member: u64, alarm: u64) -> Problem {
+fn alarm_warning(member: u64, alarm: u64) -> StartupProblem {
     let name = match alarm {
         NO_SPACE => "NOSPACE (the database reached its quota)".to_string(),
         2 => "CORRUPT (etcd detected a data mismatch between members)".to_string(),
         other => format!("unknown type {other}"),
     };
-    Problem::Warning(format!("member {member:x} has an active alarm: {name}"))
+    StartupProblem::Warning(format!("member {member:x} has an active alarm: {name}"))
 }
 
-impl Visitor for Content<'_> {
+impl BucketVisitor for ContentChecker<'_> {
     fn bucket(&mut self, name: &[u8]) {
         self.status_hash = crc32c_append(self.status_hash, name);
         self.bucket = match name {
@@ -467,18 +474,18 @@ impl Visitor for Content<'_> {
         self.has_meta_bucket |= self.bucket == Bucket::Meta;
     }
 
-    fn entry(&mut self, mut entry: Entry<'_>) -> Result<(), Failure> {
+    fn entry(&mut self, mut entry: BucketEntry<'_>) -> Result<(), FileAccessError> {
         let mut hash = crc32c_append(self.status_hash, entry.key);
         let len = entry.value.len();
         entry
             .value
-            .pieces(0, len, |piece| hash = crc32c_append(hash, piece))?;
+            .for_each_chunk(0, len, |piece| hash = crc32c_append(hash, piece))?;
         self.status_hash = hash;
         if entry.is_bucket {
             let name = printable(entry.key);
             let problem =
                 format!("unexpected nested bucket \"{name}\": etcd does not nest buckets");
-            self.add(&entry, Problem::Error(problem));
+            self.add(&entry, StartupProblem::Error(problem));
             return Ok(());
         }
         match self.bucket {
@@ -486,26 +493,26 @@ impl Visitor for Content<'_> {
             Bucket::Meta => self.meta(&entry),
             Bucket::Members => self.member(&entry),
             Bucket::Other => {}
-            other => self.decoded_at_start(other, &mut entry)?,
+            other => self.check_startup_value(other, &mut entry)?,
         }
         Ok(())
     }
 }
 
 /// Counts the live keys, and looks up their leases.
-struct LiveKeys<'c, 'b, 'f> {
-    chains: &'c mut Chains,
+struct LiveKeyCounter<'c, 'b, 'f> {
+    chains: &'c mut ChainChecker,
     live_keys: u64,
     live_records: LiveRecords,
-    leases: Leases<'b, 'f>,
+    leases: LeaseLookup<'b, 'f>,
 }
 
-impl KeyObserver for LiveKeys<'_, '_, '_> {
+impl KeyObserver for LiveKeyCounter<'_, '_, '_> {
     fn record(&mut self, before: Option<&KeyRecord>, record: &KeyRecord) {
         self.chains.record(before, record);
     }
 
-    fn newest(&mut self, record: &KeyRecord) -> Result<(), Failure> {
+    fn newest(&mut self, record: &KeyRecord) -> Result<(), FileAccessError> {
         if record.tombstone {
             return Ok(());
         }
@@ -519,27 +526,27 @@ impl KeyObserver for LiveKeys<'_, '_, '_> {
 }
 
 /// Looks up leases, caching recent hits because many keys share a lease.
-struct Leases<'b, 'f> {
+struct LeaseLookup<'b, 'f> {
     bucket: Option<crate::bolt::Cursor<'b, 'f>>,
     found: Vec<i64>,
     missing: u64,
     example: String,
 }
 
-impl<'b, 'f> Leases<'b, 'f> {
-    const REMEMBERED: usize = 4096;
+impl<'b, 'f> LeaseLookup<'b, 'f> {
+    const CACHE_SIZE: usize = 4096;
 
-    fn new(bolt: &'b Bolt<'f>) -> Result<Self, Failure> {
-        Ok(Leases {
-            bucket: tolerate_damage(bolt.cursor(LEASE_BUCKET))?.flatten(),
-            found: vec![0; Self::REMEMBERED],
+    fn new(bolt: &'b BoltFile<'f>) -> Result<Self, FileAccessError> {
+        Ok(LeaseLookup {
+            bucket: ignore_corruption(bolt.cursor(LEASE_BUCKET))?.flatten(),
+            found: vec![0; Self::CACHE_SIZE],
             missing: 0,
             example: String::new(),
         })
     }
 
-    fn look_up(&mut self, lease: i64) -> Result<(), Failure> {
-        let place = lease.cast_unsigned() as usize % Self::REMEMBERED;
+    fn look_up(&mut self, lease: i64) -> Result<(), FileAccessError> {
+        let place = lease.cast_unsigned() as usize % Self::CACHE_SIZE;
         if self.found.get(place) == Some(&lease) {
             return Ok(());
         }
@@ -550,7 +557,7 @@ impl<'b, 'f> Leases<'b, 'f> {
                 let found = bucket
                     .seek(&key)
                     .and_then(|()| Ok(bucket.next()?.is_some_and(|item| item.key == key)));
-                tolerate_damage(found)?.unwrap_or(false)
+                ignore_corruption(found)?.unwrap_or(false)
             }
         };
         if exists {
@@ -566,7 +573,7 @@ impl<'b, 'f> Leases<'b, 'f> {
 }
 
 /// Treats corruption as "not found", since the structural check already reports it.
-fn tolerate_damage<T>(result: Result<T, CursorError>) -> Result<Option<T>, Failure> {
+fn ignore_corruption<T>(result: Result<T, CursorError>) -> Result<Option<T>, FileAccessError> {
     match result {
         Ok(value) => Ok(Some(value)),
         Err(CursorError::Damaged(_)) => Ok(None),

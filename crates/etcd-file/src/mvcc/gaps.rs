@@ -33,12 +33,12 @@ struct Gap {
 /// Tracks only the latest gap of each kind. Records arrive in order, so if any gap is above the
 /// compact revision, the latest one is.
 #[derive(Default)]
-pub(super) struct Gaps {
+pub(super) struct GapDetector {
     last: Option<Gap>,
     changed_without_record_before: Option<i64>,
 }
 
-impl Gaps {
+impl GapDetector {
     /// Observes the next record and its location. `after` is the previous record's revision.
     pub(super) fn record(
         &mut self,

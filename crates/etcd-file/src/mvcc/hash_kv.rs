@@ -5,12 +5,12 @@
 //! compaction: a record up to the compact revision counts only if it is its key's newest put at the
 //! hashed revision. The content check has already marked those, so one pass is enough.
 
-use super::Summary;
+use super::ContentSummary;
 use super::buckets::KEY_BUCKET;
 use super::content::LiveRecords;
-use super::records::{RecordsError, each_record};
-use crate::bolt::Bolt;
-use crate::{Failure, Progress};
+use super::records::{RecordsError, for_each_record};
+use crate::bolt::BoltFile;
+use crate::{FileAccessError, Progress};
 use crc32c::crc32c_append;
 
 /// An error computing HashKV.
@@ -28,8 +28,8 @@ pub enum HashKvError {
     TooManyRecords,
 }
 
-impl From<Failure> for HashKvError {
-    fn from(failure: Failure) -> Self {
+impl From<FileAccessError> for HashKvError {
+    fn from(failure: FileAccessError) -> Self {
         HashKvError::Records(failure.into())
     }
 }
@@ -39,14 +39,14 @@ impl From<Failure> for HashKvError {
 /// `summary` must describe the same database. Its own compact revision may be lower without
 /// affecting the result.
 pub fn hash_kv(
-    bolt: &Bolt<'_>,
-    summary: &Summary,
+    bolt: &BoltFile<'_>,
+    summary: &ContentSummary,
     compact_revision: i64,
     progress: Progress<'_>,
 ) -> Result<u32, HashKvError> {
     let mut hash = crc32c_append(0, KEY_BUCKET);
     let mut index = 0;
-    each_record(bolt, i64::MAX, progress, |key, raw_key, value| {
+    for_each_record(bolt, i64::MAX, progress, |key, raw_key, value| {
         let main = key.revision.main;
         let dropped = main <= compact_revision && {
             let live = summary.live_records.contains(index);
@@ -58,7 +58,7 @@ pub fn hash_kv(
         if !dropped {
             hash = crc32c_append(hash, raw_key);
             let len = value.len();
-            value.pieces(0, len, |piece| hash = crc32c_append(hash, piece))?;
+            value.for_each_chunk(0, len, |piece| hash = crc32c_append(hash, piece))?;
         }
         Ok::<_, HashKvError>(())
     })?;

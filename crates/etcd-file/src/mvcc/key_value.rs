@@ -3,9 +3,9 @@
 //! Decoding is hand-written and zero-copy, because a value can exceed the memory budget and only
 //! the numeric fields and the key's position are needed.
 
-use crate::Failure;
-use crate::bolt::Value;
-use crate::wire::{MAX_FIELD, varint};
+use crate::FileAccessError;
+use crate::bolt::ElementValue;
+use crate::wire::{MAX_FIELD_NUMBER, varint};
 use std::ops::Range;
 
 /// The maximum size of a field's tag and length, which are both varints.
@@ -31,7 +31,7 @@ pub struct KeyValue {
 /// An error decoding a record.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub enum DecodeError {
+pub enum KeyValueDecodeError {
     /// The bytes are not protobuf, or not this message.
     #[error("malformed record at byte {at_bytes}: {problem}")]
     Malformed {
@@ -42,12 +42,12 @@ pub enum DecodeError {
     },
     /// The file could not be read.
     #[error(transparent)]
-    Failed(#[from] Failure),
+    Failed(#[from] FileAccessError),
 }
 
 impl KeyValue {
     /// Decodes a record. Unknown fields are skipped, and the last of any repeated field wins.
-    pub fn decode(value: &mut Value<'_>) -> Result<Self, DecodeError> {
+    pub fn decode(value: &mut ElementValue<'_>) -> Result<Self, KeyValueDecodeError> {
         const VARINT: u64 = 0;
         const FIXED64: u64 = 1;
         const BYTES: u64 = 2;
@@ -57,16 +57,16 @@ impl KeyValue {
         let mut out = KeyValue::default();
         let mut at = 0;
         while at < len {
-            let malformed = |problem| DecodeError::Malformed {
+            let malformed = |problem| KeyValueDecodeError::Malformed {
                 at_bytes: at,
                 problem,
             };
-            let head = value.piece(at, FIELD_HEAD_BYTES)?;
+            let head = value.chunk(at, FIELD_HEAD_BYTES)?;
             let (tag, rest) = varint(head).ok_or_else(|| malformed("missing field number"))?;
             let number = varint(rest);
             let offset_after = |rest: &[u8]| at + (head.len() - rest.len()) as u64;
             let (wire_type, field) = (tag & 7, tag >> 3);
-            if !(1..=MAX_FIELD).contains(&field) {
+            if !(1..=MAX_FIELD_NUMBER).contains(&field) {
                 return Err(malformed("invalid field number"));
             }
             if matches!(field, 1 | 5) != (wire_type == BYTES) && field <= 6
@@ -108,7 +108,7 @@ impl KeyValue {
             };
         }
         if at > len {
-            return Err(DecodeError::Malformed {
+            return Err(KeyValueDecodeError::Malformed {
                 at_bytes: len,
                 problem: "field extends past the end of the record",
             });
@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     fn decode(bytes: &[u8]) -> Result<KeyValue, String> {
-        KeyValue::decode(&mut Value::whole(bytes)).map_err(|error| error.to_string())
+        KeyValue::decode(&mut ElementValue::from_slice(bytes)).map_err(|error| error.to_string())
     }
 
     #[test]
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_value_is_all_zero() {
+    fn empty_value_decodes_to_default() {
         assert_eq!(decode(b"").unwrap(), KeyValue::default());
     }
 
@@ -152,13 +152,13 @@ mod tests {
     }
 
     #[test]
-    fn fields_of_later_versions_are_passed_over() {
+    fn skips_unknown_fields() {
         let kv = decode(b"\x38\x01\x42\x02ab\x49\0\0\0\0\0\0\0\0\x55\0\0\0\0\x20\x09").unwrap();
         assert_eq!(kv.version, 9);
     }
 
     #[test]
-    fn what_is_cut_or_wrong_is_refused() {
+    fn rejects_truncated_and_malformed_records() {
         for (bytes, problem) in [
             (&b"\x0a\x05foo"[..], "past the end of the record"),
             (b"\x0a", "truncated field length"),

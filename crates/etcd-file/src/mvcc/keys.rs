@@ -5,7 +5,7 @@
 //! are spilled, in order, to partitions of a scratch file. Keys are identified by a 128-bit SipHash
 //! with a random key for each run, so no file can be crafted to collide.
 
-use crate::{Failure, Scratch, ScratchSource};
+use crate::{FileAccessError, Scratch, ScratchSource};
 use siphasher::sip128::{Hasher128, SipHasher13};
 use std::collections::HashMap;
 use std::collections::hash_map::{Entry, RandomState};
@@ -52,7 +52,7 @@ pub(crate) trait KeyObserver {
     /// Observes a record along with the key's previous record.
     fn record(&mut self, before: Option<&KeyRecord>, record: &KeyRecord);
     /// Observes the last record of a key.
-    fn newest(&mut self, record: &KeyRecord) -> Result<(), Failure>;
+    fn newest(&mut self, record: &KeyRecord) -> Result<(), FileAccessError>;
 }
 
 #[derive(Clone)]
@@ -71,8 +71,8 @@ impl KeyHasher {
     /// Hashes input that is supplied in chunks.
     pub(crate) fn hash(
         &self,
-        pieces: impl FnOnce(&mut dyn FnMut(&[u8])) -> Result<(), Failure>,
-    ) -> Result<KeyHash, Failure> {
+        pieces: impl FnOnce(&mut dyn FnMut(&[u8])) -> Result<(), FileAccessError>,
+    ) -> Result<KeyHash, FileAccessError> {
         let mut hasher = self.0;
         pieces(&mut |piece| hasher.write(piece))?;
         let hash = hasher.finish128();
@@ -84,21 +84,21 @@ impl KeyHasher {
 }
 
 /// Pairs each record with its key's previous record, spilling to a scratch file as needed.
-pub(crate) struct Keys<'s> {
+pub(crate) struct KeyTracker<'s> {
     scratch: &'s dyn ScratchSource,
-    resident: HashMap<KeyHash, KeyRecord, BuildHasherDefault<Spread>>,
+    resident: HashMap<KeyHash, KeyRecord, BuildHasherDefault<IdentityHasher>>,
     resident_keys: usize,
     spilled: Option<Spilled>,
     depth: u32,
 }
 
-impl<'s> Keys<'s> {
+impl<'s> KeyTracker<'s> {
     pub(crate) fn new(scratch: &'s dyn ScratchSource) -> Self {
-        Keys::with_room_for(RESIDENT_KEYS, scratch)
+        KeyTracker::with_capacity(RESIDENT_KEYS, scratch)
     }
 
-    fn with_room_for(resident_keys: usize, scratch: &'s dyn ScratchSource) -> Self {
-        Keys {
+    fn with_capacity(resident_keys: usize, scratch: &'s dyn ScratchSource) -> Self {
+        KeyTracker {
             scratch,
             resident: HashMap::with_capacity_and_hasher(resident_keys, BuildHasherDefault::new()),
             resident_keys,
@@ -112,7 +112,7 @@ impl<'s> Keys<'s> {
         key: KeyHash,
         record: KeyRecord,
         observer: &mut dyn KeyObserver,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), FileAccessError> {
         let full = self.resident.len() >= self.resident_keys;
         match self.resident.entry(key) {
             Entry::Occupied(mut known) => {
@@ -136,7 +136,7 @@ impl<'s> Keys<'s> {
     }
 
     /// Passes all spilled records, and the newest record of each key, to the observer.
-    pub(crate) fn finish(mut self, observer: &mut dyn KeyObserver) -> Result<(), Failure> {
+    pub(crate) fn finish(mut self, observer: &mut dyn KeyObserver) -> Result<(), FileAccessError> {
         // A stack of unread partitions. Reading one can create smaller ones.
         let mut waiting = Vec::new();
         loop {
@@ -146,7 +146,7 @@ impl<'s> Keys<'s> {
             if let Some(spilled) = self.spilled.take() {
                 let depth = self.depth + 1;
                 if depth > MAX_DEPTH {
-                    return Err(Failure::scratch(std::io::Error::other(
+                    return Err(FileAccessError::scratch(std::io::Error::other(
                         "the number of keys is implausibly high",
                     )));
                 }
@@ -166,11 +166,11 @@ struct Spilled {
     file: Box<dyn Scratch>,
     file_bytes: u64,
     depth: u32,
-    partitions: Vec<Waiting>,
+    partitions: Vec<PartitionBuffer>,
 }
 
 #[derive(Default)]
-struct Waiting {
+struct PartitionBuffer {
     buffer: Vec<u8>,
     /// Offsets of the written buffers in the scratch file.
     written: Vec<u64>,
@@ -179,24 +179,24 @@ struct Waiting {
 /// One partition, ready to be read back.
 struct Partition {
     file: std::rc::Rc<dyn Scratch>,
-    waiting: Waiting,
+    waiting: PartitionBuffer,
 }
 
 const BUFFER_BYTES: usize = BUFFERED_RECORDS * RECORD_BYTES;
 
 impl Spilled {
-    fn new(scratch: &dyn ScratchSource, depth: u32) -> Result<Self, Failure> {
+    fn new(scratch: &dyn ScratchSource, depth: u32) -> Result<Self, FileAccessError> {
         Ok(Spilled {
-            file: scratch.create().map_err(Failure::scratch)?,
+            file: scratch.create().map_err(FileAccessError::scratch)?,
             file_bytes: 0,
             depth,
-            partitions: std::iter::repeat_with(Waiting::default)
+            partitions: std::iter::repeat_with(PartitionBuffer::default)
                 .take(PARTITIONS)
                 .collect(),
         })
     }
 
-    fn push(&mut self, key: KeyHash, record: &KeyRecord) -> Result<(), Failure> {
+    fn push(&mut self, key: KeyHash, record: &KeyRecord) -> Result<(), FileAccessError> {
         // The table uses the low half of the hash, and each depth uses different bits of the high
         // half.
         let index = (key.high >> (PARTITION_BITS * self.depth)) as usize % PARTITIONS;
@@ -207,7 +207,7 @@ impl Spilled {
         if waiting.buffer.len() == BUFFER_BYTES {
             self.file
                 .append(&waiting.buffer)
-                .map_err(Failure::scratch)?;
+                .map_err(FileAccessError::scratch)?;
             waiting.written.push(self.file_bytes);
             self.file_bytes += BUFFER_BYTES as u64;
             waiting.buffer.clear();
@@ -215,7 +215,7 @@ impl Spilled {
         Ok(())
     }
 
-    fn into_partitions(self) -> Result<impl Iterator<Item = Partition>, Failure> {
+    fn into_partitions(self) -> Result<impl Iterator<Item = Partition>, FileAccessError> {
         let file: std::rc::Rc<dyn Scratch> = self.file.into();
         Ok(self.partitions.into_iter().map(move |waiting| Partition {
             file: file.clone(),
@@ -227,13 +227,13 @@ impl Spilled {
 impl Partition {
     fn for_each(
         self,
-        each: &mut dyn FnMut(KeyHash, KeyRecord) -> Result<(), Failure>,
-    ) -> Result<(), Failure> {
+        each: &mut dyn FnMut(KeyHash, KeyRecord) -> Result<(), FileAccessError>,
+    ) -> Result<(), FileAccessError> {
         let mut buffer = vec![0; BUFFER_BYTES];
         for offset in &self.waiting.written {
             self.file
                 .read_exact_at(&mut buffer, *offset)
-                .map_err(Failure::scratch)?;
+                .map_err(FileAccessError::scratch)?;
             for record in buffer.as_chunks().0 {
                 let (key, record) = KeyRecord::from_bytes(record);
                 each(key, record)?;
@@ -292,9 +292,9 @@ impl KeyRecord {
 
 /// An identity hasher, since the table's keys are already hashes.
 #[derive(Default)]
-struct Spread(u64);
+struct IdentityHasher(u64);
 
-impl Hasher for Spread {
+impl Hasher for IdentityHasher {
     fn finish(&self) -> u64 {
         self.0
     }
@@ -329,7 +329,7 @@ mod tests {
             history.push(record.revision);
         }
 
-        fn newest(&mut self, record: &KeyRecord) -> Result<(), Failure> {
+        fn newest(&mut self, record: &KeyRecord) -> Result<(), FileAccessError> {
             assert!(self.newest.insert(record.lease, record.revision).is_none());
             Ok(())
         }
@@ -340,9 +340,9 @@ mod tests {
     }
 
     #[test]
-    fn more_keys_than_fit_in_memory_keep_their_history_in_order() {
+    fn spilled_keys_keep_history_order() {
         let hasher = KeyHasher::new();
-        let mut keys = Keys::with_room_for(10, &scratch);
+        let mut keys = KeyTracker::with_capacity(10, &scratch);
         let mut observed = Observed::default();
         let mut wanted: BTreeMap<i64, Vec<i64>> = BTreeMap::new();
         // 20,000 keys in a table for 10 need four levels of partitions.
@@ -375,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_survives_the_way_through_the_file() {
+    fn record_encoding_round_trips() {
         let key = KeyHash {
             high: 0x0123_4567_89ab_cdef,
             low: 0x0011_2233_4455_6677,

@@ -19,12 +19,12 @@ mod records;
 mod revision;
 pub(crate) mod start;
 
-pub use content::{Content, Summary};
+pub use content::{ContentChecker, ContentSummary};
 pub use hash_kv::{HashKvError, hash_kv};
-pub use key_value::{DecodeError, KeyValue};
+pub use key_value::{KeyValue, KeyValueDecodeError};
 pub(crate) use keys::{KeyHash, KeyHasher};
-pub use live::{EachKey, each_live_key};
-pub use noticed::Noticed;
+pub use live::{LiveKeyCallback, for_each_live_key};
+pub use noticed::CapturedValues;
 pub use records::RecordsError;
-pub(crate) use records::{each_record, user_record};
+pub(crate) use records::{decode_record, for_each_record};
 pub use revision::{RecordKey, Revision, RevisionError};

@@ -1,8 +1,8 @@
 //! Captures the values of a few keys while a check scans the records.
 
 use super::KeyValue;
-use crate::Failure;
-use crate::bolt::Value;
+use crate::FileAccessError;
+use crate::bolt::ElementValue;
 use std::collections::BTreeMap;
 
 const MAX_VALUE_BYTES: u64 = 64 << 10;
@@ -10,13 +10,13 @@ const MAX_VALUE_BYTES: u64 = 64 << 10;
 /// The newest values of selected keys. A value is `None` if the key is absent or the value is too
 /// long.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Noticed(BTreeMap<Vec<u8>, Option<Vec<u8>>>);
+pub struct CapturedValues(BTreeMap<Vec<u8>, Option<Vec<u8>>>);
 
-impl Noticed {
+impl CapturedValues {
     /// Selects the keys to capture.
     #[must_use]
-    pub fn of<K: Into<Vec<u8>>>(keys: impl IntoIterator<Item = K>) -> Self {
-        Noticed(keys.into_iter().map(|key| (key.into(), None)).collect())
+    pub fn for_keys<K: Into<Vec<u8>>>(keys: impl IntoIterator<Item = K>) -> Self {
+        CapturedValues(keys.into_iter().map(|key| (key.into(), None)).collect())
     }
 
     /// Returns the captured values in key order.
@@ -29,15 +29,15 @@ impl Noticed {
         &mut self,
         record: &KeyValue,
         is_deletion: bool,
-        stored: &mut Value<'_>,
-    ) -> Result<(), Failure> {
+        stored: &mut ElementValue<'_>,
+    ) -> Result<(), FileAccessError> {
         let key_bytes = record.key.end - record.key.start;
         // Comparing lengths first avoids reading most keys.
         if !self.0.keys().any(|key| key.len() as u64 == key_bytes) {
             return Ok(());
         }
         let mut key = Vec::new();
-        stored.pieces(record.key.start, record.key.end, |piece| {
+        stored.for_each_chunk(record.key.start, record.key.end, |piece| {
             key.extend_from_slice(piece);
         })?;
         let Some(newest) = self.0.get_mut(&key) else {
@@ -49,7 +49,7 @@ impl Noticed {
             return Ok(());
         }
         let mut value = Vec::new();
-        stored.pieces(record.value.start, record.value.end, |piece| {
+        stored.for_each_chunk(record.value.start, record.value.end, |piece| {
             value.extend_from_slice(piece);
         })?;
         *newest = Some(value);

@@ -1,10 +1,10 @@
 //! Iterates over the records in the `key` bucket.
 
 use super::buckets::KEY_BUCKET;
-use super::{DecodeError, KeyValue, RecordKey};
-use crate::bolt::{Bolt, CursorError, Value};
-use crate::failure::report;
-use crate::{Failure, Progress};
+use super::{KeyValue, KeyValueDecodeError, RecordKey};
+use crate::bolt::{BoltFile, CursorError, ElementValue};
+use crate::failure::report_progress;
+use crate::{FileAccessError, Progress};
 
 /// An error reading records.
 #[derive(Debug, thiserror::Error)]
@@ -18,18 +18,18 @@ pub enum RecordsError {
     Record(String),
 }
 
-impl From<Failure> for RecordsError {
-    fn from(failure: Failure) -> Self {
+impl From<FileAccessError> for RecordsError {
+    fn from(failure: FileAccessError) -> Self {
         RecordsError::Cursor(CursorError::Failed(failure))
     }
 }
 
 /// Calls `each` with the parsed key, raw key and value of every record up to `revision`.
-pub(crate) fn each_record<E: From<RecordsError>>(
-    bolt: &Bolt<'_>,
+pub(crate) fn for_each_record<E: From<RecordsError>>(
+    bolt: &BoltFile<'_>,
     revision: i64,
     progress: Progress<'_>,
-    mut each: impl FnMut(RecordKey, &[u8], &mut Value<'_>) -> Result<(), E>,
+    mut each: impl FnMut(RecordKey, &[u8], &mut ElementValue<'_>) -> Result<(), E>,
 ) -> Result<(), E> {
     let Some(mut records) = bolt.cursor(KEY_BUCKET).map_err(RecordsError::from)? else {
         return Ok(());
@@ -40,20 +40,20 @@ pub(crate) fn each_record<E: From<RecordsError>>(
         if key.revision.main > revision {
             break;
         }
-        report(progress, item.value.len()).map_err(RecordsError::from)?;
+        report_progress(progress, item.value.len()).map_err(RecordsError::from)?;
         each(key, item.key, &mut item.value)?;
     }
     Ok(())
 }
 
 /// Decodes a record, naming its revision in any error.
-pub(crate) fn user_record(
+pub(crate) fn decode_record(
     key: &RecordKey,
-    value: &mut Value<'_>,
+    value: &mut ElementValue<'_>,
 ) -> Result<KeyValue, RecordsError> {
     KeyValue::decode(value).map_err(|error| match error {
-        DecodeError::Failed(failure) => failure.into(),
-        malformed @ DecodeError::Malformed { .. } => {
+        KeyValueDecodeError::Failed(failure) => failure.into(),
+        malformed @ KeyValueDecodeError::Malformed { .. } => {
             RecordsError::Record(format!("record at revision {}: {malformed}", key.revision))
         }
     })

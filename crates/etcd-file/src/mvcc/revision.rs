@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn a_revision_is_written_as_it_is_read() {
+    fn record_key_round_trips() {
         let revision = Revision { main: 7, sub: 2 };
         assert_eq!(revision.to_key(), key(7, 2, b""));
         for tombstone in [false, true] {
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn a_put_and_a_deletion_are_read() {
+    fn parses_puts_and_tombstones() {
         let revision = Revision { main: 7, sub: 2 };
         assert_eq!(
             RecordKey::parse(&key(7, 2, b"")),
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_revision_is_refused_with_its_reason() {
+    fn rejects_invalid_revisions() {
         for (bytes, reason) in [
             (Vec::new(), "revision is 0 bytes"),
             (key(7, 2, b"")[..16].to_vec(), "revision is 16 bytes"),

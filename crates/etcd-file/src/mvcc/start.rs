@@ -2,20 +2,24 @@
 //!
 //! For each rule, some version from 3.4 to 3.7 was observed to crash or lose data.
 
-use crate::wire::{self, Content, Field};
+use crate::wire::{self, WireFieldType, WireValue};
 use serde_json::Value as Json;
 
 /// `User` in `api/authpb/auth.proto`: name, password, roles, options.
-const USER: &[Field] = &[
-    Field::Bytes,
-    Field::Bytes,
-    Field::Bytes,
-    Field::Message(&[Field::Number]),
+const USER: &[WireFieldType] = &[
+    WireFieldType::Bytes,
+    WireFieldType::Bytes,
+    WireFieldType::Bytes,
+    WireFieldType::Message(&[WireFieldType::Number]),
 ];
 /// `Role`: name, permissions (type, key, range end).
-const ROLE: &[Field] = &[
-    Field::Bytes,
-    Field::Message(&[Field::Number, Field::Bytes, Field::Bytes]),
+const ROLE: &[WireFieldType] = &[
+    WireFieldType::Bytes,
+    WireFieldType::Message(&[
+        WireFieldType::Number,
+        WireFieldType::Bytes,
+        WireFieldType::Bytes,
+    ]),
 ];
 /// etcd's own limit. A larger TTL overflows, and etcd deletes the lease's keys at startup.
 pub(crate) const MAX_TTL_S: i64 = 9_000_000_000;
@@ -24,27 +28,28 @@ pub(crate) const MAX_TTL_S: i64 = 9_000_000_000;
 pub(crate) const NO_SPACE: u64 = 1;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Problem {
+pub(crate) enum StartupProblem {
     /// A version of etcd that may read this file crashes or loses data.
     Error(String),
     /// etcd starts and loses nothing, or only some versions fail.
     Warning(String),
 }
 
-fn error(problem: impl Into<String>) -> Result<(), Problem> {
-    Err(Problem::Error(problem.into()))
+fn error(problem: impl Into<String>) -> Result<(), StartupProblem> {
+    Err(StartupProblem::Error(problem.into()))
 }
 
-fn undecodable(what: &str, problem: impl std::fmt::Display) -> Problem {
-    Problem::Error(format!("etcd cannot decode {what}: {problem}"))
+fn undecodable(what: &str, problem: impl std::fmt::Display) -> StartupProblem {
+    StartupProblem::Error(format!("etcd cannot decode {what}: {problem}"))
 }
 
 /// Checks a lease's ID, TTL and RemainingTTL (etcd-io/etcd: `server/lease/leasepb/lease.proto`).
-pub(super) fn lease(key: &[u8], value: &[u8]) -> Result<(), Problem> {
+pub(super) fn check_lease(key: &[u8], value: &[u8]) -> Result<(), StartupProblem> {
     let Ok(id) = <[u8; 8]>::try_from(key).map(i64::from_be_bytes) else {
         return error(format!("lease ID is {} bytes, expected 8", key.len()));
     };
-    let numbers = wire::numbers(value).map_err(|problem| undecodable("this lease", problem))?;
+    let numbers =
+        wire::read_varint_fields(value).map_err(|problem| undecodable("this lease", problem))?;
     let [own_id, ttl_s, remaining_s] = numbers.map(u64::cast_signed);
     if own_id != id || id == 0 {
         return error(format!(
@@ -63,14 +68,14 @@ pub(super) fn lease(key: &[u8], value: &[u8]) -> Result<(), Problem> {
 
 /// Parses a key of the `alarm` bucket into a member ID and an alarm type (`AlarmMember` in
 /// `api/etcdserverpb/rpc.proto`).
-pub(crate) fn alarm(key: &[u8]) -> Result<(u64, u64), Problem> {
+pub(crate) fn parse_alarm(key: &[u8]) -> Result<(u64, u64), StartupProblem> {
     let [member, alarm] =
-        wire::numbers(key).map_err(|problem| undecodable("this alarm", problem))?;
+        wire::read_varint_fields(key).map_err(|problem| undecodable("this alarm", problem))?;
     Ok((member, alarm))
 }
 
 /// Checks an entry of the `auth` bucket.
-pub(super) fn auth(key: &[u8], value: &[u8]) -> Result<(), Problem> {
+pub(super) fn check_auth(key: &[u8], value: &[u8]) -> Result<(), StartupProblem> {
     match key {
         b"authRevision" => match <[u8; 8]>::try_from(value).map(u64::from_be_bytes) {
             Ok(revision) if revision <= i64::MAX.cast_unsigned() => Ok(()),
@@ -88,18 +93,18 @@ pub(super) fn auth(key: &[u8], value: &[u8]) -> Result<(), Problem> {
 }
 
 /// Checks an entry of the `authUsers` bucket.
-pub(super) fn user(key: &[u8], value: &[u8]) -> Result<(), Problem> {
+pub(super) fn check_user(key: &[u8], value: &[u8]) -> Result<(), StartupProblem> {
     let mut name: &[u8] = &[];
     let mut is_text = true;
     wire::read(value, USER, &mut |field, content| match (field, content) {
-        (1, Content::Bytes(bytes)) => name = bytes,
-        (3, Content::Bytes(bytes)) => is_text &= std::str::from_utf8(bytes).is_ok(),
+        (1, WireValue::Bytes(bytes)) => name = bytes,
+        (3, WireValue::Bytes(bytes)) => is_text &= std::str::from_utf8(bytes).is_ok(),
         _ => {}
     })
     .map_err(|problem| undecodable("this user", problem))?;
     check_name(key, name, "user")?;
     if !is_text {
-        return Err(Problem::Warning(
+        return Err(StartupProblem::Warning(
             "a user has a role whose name is not valid UTF-8: etcd 3.7 would fail to start".into(),
         ));
     }
@@ -107,10 +112,10 @@ pub(super) fn user(key: &[u8], value: &[u8]) -> Result<(), Problem> {
 }
 
 /// Checks an entry of the `authRoles` bucket.
-pub(super) fn role(key: &[u8], value: &[u8]) -> Result<(), Problem> {
+pub(super) fn check_role(key: &[u8], value: &[u8]) -> Result<(), StartupProblem> {
     let mut name: &[u8] = &[];
     wire::read(value, ROLE, &mut |field, content| {
-        if let (1, Content::Bytes(bytes)) = (field, content) {
+        if let (1, WireValue::Bytes(bytes)) = (field, content) {
             name = bytes;
         }
     })
@@ -118,7 +123,7 @@ pub(super) fn role(key: &[u8], value: &[u8]) -> Result<(), Problem> {
     check_name(key, name, "role")
 }
 
-fn check_name(key: &[u8], name: &[u8], what: &str) -> Result<(), Problem> {
+fn check_name(key: &[u8], name: &[u8], what: &str) -> Result<(), StartupProblem> {
     if key == name {
         return Ok(());
     }
@@ -132,7 +137,7 @@ fn check_name(key: &[u8], name: &[u8], what: &str) -> Result<(), Problem> {
 }
 
 /// Checks that a key of the `members` or `members_removed` bucket is a hexadecimal ID.
-pub(super) fn member_id(key: &[u8]) -> Result<(), Problem> {
+pub(super) fn check_member_id(key: &[u8]) -> Result<(), StartupProblem> {
     let is_digit = |byte: &u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
     if (1..=16).contains(&key.len()) && key.iter().all(is_digit) && !key.starts_with(b"0") {
         return Ok(());
@@ -142,7 +147,7 @@ pub(super) fn member_id(key: &[u8]) -> Result<(), Problem> {
 }
 
 /// Checks an entry of the `cluster` bucket.
-pub(super) fn cluster(key: &[u8], value: &[u8]) -> Result<(), Problem> {
+pub(super) fn check_cluster(key: &[u8], value: &[u8]) -> Result<(), StartupProblem> {
     match key {
         b"clusterVersion" if !is_version(value, true) => {
             let value = crate::finding::printable(value);
@@ -150,14 +155,14 @@ pub(super) fn cluster(key: &[u8], value: &[u8]) -> Result<(), Problem> {
                 "cluster version is \"{value}\", expected a version such as 3.6.0"
             ))
         }
-        b"downgrade" => downgrade(value),
+        b"downgrade" => check_downgrade(value),
         _ => Ok(()),
     }
 }
 
 /// Checks the downgrade state (etcd-io/etcd: `server/etcdserver/version/downgrade.go`). Go matches
 /// field names case-insensitively and uses the last duplicate.
-fn downgrade(value: &[u8]) -> Result<(), Problem> {
+fn check_downgrade(value: &[u8]) -> Result<(), StartupProblem> {
     let fields = match serde_json::from_slice(value) {
         Ok(Json::Null) => return Ok(()),
         Ok(Json::Object(fields)) => fields,
@@ -185,10 +190,10 @@ fn downgrade(value: &[u8]) -> Result<(), Problem> {
 }
 
 /// Checks the storage version in bucket `meta`. etcd treats an invalid one as missing.
-pub(super) fn storage_version(value: &[u8]) -> Result<(), Problem> {
+pub(super) fn check_storage_version(value: &[u8]) -> Result<(), StartupProblem> {
     if !is_version(value, false) {
         let value = crate::finding::printable(value);
-        return Err(Problem::Warning(format!(
+        return Err(StartupProblem::Warning(format!(
             "storage version is \"{value}\", expected a version such as 3.6.0; etcd treats \
              it as missing"
         )));

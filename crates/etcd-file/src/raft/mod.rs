@@ -14,11 +14,11 @@ mod wal_reader;
 mod wal_tail;
 mod wal_writer;
 
-pub use replay_requests::{changes_data, raise_no_space};
+pub use replay_requests::{changes_data, no_space_alarm_request};
 pub use snapshot_file::snapshot_file;
 pub use v2_store::has_v2_data;
 pub use wal_reader::{
-    RecordError, Segment, WalEnd, WalEntry, WalError, WalRecord, read_wal, segment_number,
+    RecordError, WalEnd, WalEntry, WalError, WalRecord, WalSegment, read_wal, segment_number,
 };
-pub use wal_tail::{TailProblem, WalTail};
+pub use wal_tail::{WalTail, WalTailProblem};
 pub use wal_writer::WalWriter;

@@ -12,15 +12,15 @@ const RANGE: u64 = 3;
 const ALARM: u64 = 10;
 const AUTHENTICATE: u64 = 1012;
 /// Fields from this number up set member attributes, versions and downgrades.
-const FIRST_ABOUT_MEMBERS: u64 = 1300;
+const FIRST_MEMBERSHIP_FIELD: u64 = 1300;
 
 /// Returns whether an entry can change keys, leases, alarms, users or roles.
 #[must_use]
 pub fn changes_data(entry: &WalEntry<'_>) -> bool {
     let mut rest = entry.data;
-    while let Ok((field, _, after)) = wire::next(rest) {
+    while let Ok((field, _, after)) = wire::next_field(rest) {
         // A plain request of the v2 API has its method in the same field.
-        if matches!(field, V2 | RANGE | AUTHENTICATE | FIRST_ABOUT_MEMBERS..) {
+        if matches!(field, V2 | RANGE | AUTHENTICATE | FIRST_MEMBERSHIP_FIELD..) {
             return false;
         }
         rest = after;
@@ -31,7 +31,7 @@ pub fn changes_data(entry: &WalEntry<'_>) -> bool {
 /// Encodes a request that raises a member's `NOSPACE` alarm. etcd applies it in any state, and it
 /// leaves a trace in the database without creating a revision.
 #[must_use]
-pub fn raise_no_space(member_id: u64) -> Vec<u8> {
+pub fn no_space_alarm_request(member_id: u64) -> Vec<u8> {
     const ACTIVATE: u64 = 1;
     let mut alarm = Vec::new();
     for (field, value) in (1..).zip([ACTIVATE, member_id, NO_SPACE]) {

@@ -1,9 +1,9 @@
 //! Encodes a raft snapshot (`.snap` file). etcd up to 3.5 reads the members from it, 3.6 reads the
 //! voters, 3.7 reads nothing, and 3.8 has no such file.
 
-use super::config::voters;
+use super::config::encode_conf_state;
 use super::protobuf;
-use crate::membership::{MemberIdentity, json_text};
+use crate::membership::{MemberIdentity, go_json_string};
 use std::fmt::Write;
 
 /// Returns the file name and contents for a new cluster whose members were added in term 1.
@@ -13,11 +13,11 @@ pub fn snapshot_file(members: &[MemberIdentity]) -> (String, Vec<u8>) {
     let ids: Vec<_> = members.iter().map(|member| member.id).collect();
     let index = members.len() as u64;
     let mut metadata = Vec::new();
-    protobuf::bytes(&mut metadata, 1, &voters(&ids));
+    protobuf::bytes(&mut metadata, 1, &encode_conf_state(&ids));
     protobuf::number(&mut metadata, 2, index);
     protobuf::number(&mut metadata, 3, 1);
     let mut snapshot = Vec::new();
-    protobuf::bytes(&mut snapshot, 1, old_store(members).as_bytes());
+    protobuf::bytes(&mut snapshot, 1, v2_store_json(members).as_bytes());
     protobuf::bytes(&mut snapshot, 2, &metadata);
     let mut file = Vec::new();
     protobuf::number(&mut file, 1, u64::from(crc32c::crc32c(&snapshot)));
@@ -26,13 +26,13 @@ pub fn snapshot_file(members: &[MemberIdentity]) -> (String, Vec<u8>) {
 }
 
 /// Encodes a v2 store that holds only the members. Omitted fields take their defaults.
-fn old_store(members: &[MemberIdentity]) -> String {
+fn v2_store_json(members: &[MemberIdentity]) -> String {
     let nodes: Vec<_> = members
         .iter()
         .map(|member| {
             let path = format!("/0/members/{:x}", member.id);
             let attributes = format!("{path}/raftAttributes");
-            let value = json_text(&member.raft_attributes());
+            let value = go_json_string(&member.raft_attributes());
             let file = node(&attributes, &value, "null");
             let children = format!("{{\"raftAttributes\":{file}}}");
             format!("\"{:x}\":{}", member.id, node(&path, "\"\"", &children))
@@ -57,7 +57,7 @@ fn old_store(members: &[MemberIdentity]) -> String {
 /// Encodes a v2 node. `children` is an object, possibly empty, for a directory and `null` for a
 /// file.
 fn node(path: &str, value: &str, children: &str) -> String {
-    let path = json_text(path);
+    let path = go_json_string(path);
     format!(
         "{{\"Path\":{path},\"CreatedIndex\":1,\"ModifiedIndex\":1,\"ExpireTime\":\"0001-01-01T00:00:00Z\",\"Value\":{value},\"Children\":{children}}}"
     )

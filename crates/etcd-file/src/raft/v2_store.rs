@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_data_of_users_counts_and_not_the_members() {
+    fn detects_user_data_but_not_members() {
         let of_members = MemberIdentity::new("m1", vec!["http://a:1".into()], "");
         assert_eq!(has_v2_data(&snapshot_file(&[of_members]).1), Some(false));
         for (tops, expected) in [
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_file_says_nothing() {
+    fn corrupt_file_returns_none() {
         let mut whole = file(r#"{"Root":{"Children":{}}}"#);
         assert_eq!(has_v2_data(&whole), Some(false));
         whole[12] ^= 1;

@@ -1,8 +1,8 @@
 //! Decodes a WAL (etcd-io/etcd: `server/storage/wal/{decoder,wal}.go`).
 
 use super::wal_writer::{CRC, ENTRY, METADATA, SNAPSHOT, STATE};
-use crate::wire::{self, Content, Field};
-use crate::{Failure, ReadAt};
+use crate::wire::{self, WireFieldType, WireValue};
+use crate::{FileAccessError, ReadAt};
 
 /// An upper bound on etcd's request size, which defaults to 1.5 MiB.
 const MAX_RECORD_BYTES: u64 = 512 << 20;
@@ -107,7 +107,7 @@ pub enum WalError {
         /// The name of the segment.
         segment: String,
         /// The cause.
-        failure: Failure,
+        failure: FileAccessError,
     },
     /// A record is corrupt.
     #[error("{segment}, offset {offset_bytes}: {problem}")]
@@ -133,7 +133,7 @@ pub enum WalError {
 }
 
 /// A WAL segment file.
-pub struct Segment<'s> {
+pub struct WalSegment<'s> {
     /// `<number>-<index of its first entry>.wal`, each with 16 hex digits.
     pub name: String,
     /// The file's contents.
@@ -143,11 +143,11 @@ pub struct Segment<'s> {
 /// Parses the sequence number from a segment's file name.
 #[must_use]
 pub fn segment_number(name: &str) -> Option<u64> {
-    segment_name(name).map(|(number, _)| number)
+    parse_segment_name(name).map(|(number, _)| number)
 }
 
 /// Parses a segment's file name into its sequence number and first index.
-pub(super) fn segment_name(name: &str) -> Option<(u64, u64)> {
+pub(super) fn parse_segment_name(name: &str) -> Option<(u64, u64)> {
     let (number, index) = name.strip_suffix(".wal")?.split_once('-')?;
     let hex = |text: &str| {
         let digits = text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
@@ -159,7 +159,7 @@ pub(super) fn segment_name(name: &str) -> Option<(u64, u64)> {
 /// Passes each record to `on_record`. `segments` must be sorted by name. A torn record at the very
 /// end is not an error.
 pub fn read_wal(
-    segments: &[Segment<'_>],
+    segments: &[WalSegment<'_>],
     on_record: &mut dyn FnMut(WalRecord<'_>) -> Result<(), RecordError>,
 ) -> Result<WalEnd, WalError> {
     let mut reader = Reader {
@@ -196,7 +196,7 @@ struct Reader<'r> {
 }
 
 impl Reader<'_> {
-    fn segment(&mut self, segment: &Segment<'_>, is_last: bool) -> Result<WalEnd, WalError> {
+    fn segment(&mut self, segment: &WalSegment<'_>, is_last: bool) -> Result<WalEnd, WalError> {
         let failed = |failure| WalError::Failed {
             segment: segment.name.clone(),
             failure,
@@ -204,7 +204,7 @@ impl Reader<'_> {
         let size_bytes = segment
             .bytes
             .size_bytes()
-            .map_err(|error| failed(Failure::read(0)(error)))?;
+            .map_err(|error| failed(FileAccessError::read(0)(error)))?;
         let mut at = 0;
         loop {
             let crc = self.crc;
@@ -225,7 +225,7 @@ impl Reader<'_> {
             segment
                 .bytes
                 .read_exact_at(&mut frame, at)
-                .map_err(|error| failed(Failure::read(at)(error)))?;
+                .map_err(|error| failed(FileAccessError::read(at)(error)))?;
             let frame = u64::from_le_bytes(frame);
             // The rest is preallocated space.
             if frame == 0 {
@@ -250,7 +250,7 @@ impl Reader<'_> {
             segment
                 .bytes
                 .read_exact_at(&mut self.buf, data_at)
-                .map_err(|error| failed(Failure::read(data_at)(error)))?;
+                .map_err(|error| failed(FileAccessError::read(data_at)(error)))?;
             match self.record() {
                 Ok(()) => at = data_at + whole,
                 Err(_) if is_last && has_empty_sector(&self.buf, data_at) => return Ok(end(true)),
@@ -262,14 +262,18 @@ impl Reader<'_> {
     fn record(&mut self) -> Result<(), RecordError> {
         let (mut kind, mut crc) = (0, 0);
         let mut data: &[u8] = &[];
-        const FIELDS: &[Field] = &[Field::Number, Field::Number, Field::Bytes];
+        const FIELDS: &[WireFieldType] = &[
+            WireFieldType::Number,
+            WireFieldType::Number,
+            WireFieldType::Bytes,
+        ];
         wire::read(
             &self.buf,
             FIELDS,
             &mut |field, content| match (field, content) {
-                (1, Content::Number(number)) => kind = number,
-                (2, Content::Number(number)) => crc = number as u32,
-                (_, Content::Bytes(bytes)) => data = bytes,
+                (1, WireValue::Number(number)) => kind = number,
+                (2, WireValue::Number(number)) => crc = number as u32,
+                (_, WireValue::Bytes(bytes)) => data = bytes,
                 _ => {}
             },
         )?;
@@ -288,7 +292,7 @@ impl Reader<'_> {
         self.crc = computed;
         let record = match kind {
             METADATA => {
-                let [member_id, cluster_id] = wire::numbers(data)?;
+                let [member_id, cluster_id] = wire::read_varint_fields(data)?;
                 WalRecord::Metadata {
                     member_id,
                     cluster_id,
@@ -296,7 +300,7 @@ impl Reader<'_> {
             }
             ENTRY => WalRecord::Entry(entry(data)?),
             STATE => {
-                let [term, vote, commit] = wire::numbers(data)?;
+                let [term, vote, commit] = wire::read_varint_fields(data)?;
                 WalRecord::State { term, vote, commit }
             }
             SNAPSHOT => snapshot(data)?,
@@ -307,7 +311,12 @@ impl Reader<'_> {
 }
 
 fn entry(bytes: &[u8]) -> Result<WalEntry<'_>, RecordError> {
-    const FIELDS: &[Field] = &[Field::Number, Field::Number, Field::Number, Field::Bytes];
+    const FIELDS: &[WireFieldType] = &[
+        WireFieldType::Number,
+        WireFieldType::Number,
+        WireFieldType::Number,
+        WireFieldType::Bytes,
+    ];
     let mut entry = WalEntry {
         kind: 0,
         term: 0,
@@ -318,10 +327,10 @@ fn entry(bytes: &[u8]) -> Result<WalEntry<'_>, RecordError> {
         bytes,
         FIELDS,
         &mut |field, content| match (field, content) {
-            (1, Content::Number(number)) => entry.kind = number,
-            (2, Content::Number(number)) => entry.term = number,
-            (3, Content::Number(number)) => entry.index = number,
-            (_, Content::Bytes(bytes)) => entry.data = bytes,
+            (1, WireValue::Number(number)) => entry.kind = number,
+            (2, WireValue::Number(number)) => entry.term = number,
+            (3, WireValue::Number(number)) => entry.index = number,
+            (_, WireValue::Bytes(bytes)) => entry.data = bytes,
             _ => {}
         },
     )?;
@@ -332,17 +341,21 @@ fn snapshot(bytes: &[u8]) -> Result<WalRecord<'static>, RecordError> {
     let (mut index, mut term, mut config) = (0, 0, &[][..]);
     wire::read(
         bytes,
-        &[Field::Number, Field::Number, Field::Bytes],
+        &[
+            WireFieldType::Number,
+            WireFieldType::Number,
+            WireFieldType::Bytes,
+        ],
         &mut |field, content| match (field, content) {
-            (1, Content::Number(number)) => index = number,
-            (2, Content::Number(number)) => term = number,
-            (_, Content::Bytes(bytes)) => config = bytes,
+            (1, WireValue::Number(number)) => index = number,
+            (2, WireValue::Number(number)) => term = number,
+            (_, WireValue::Bytes(bytes)) => config = bytes,
             _ => {}
         },
     )?;
     let mut voters = Vec::new();
-    wire::read(config, &[Field::Number], &mut |_, content| {
-        if let Content::Number(id) = content {
+    wire::read(config, &[WireFieldType::Number], &mut |_, content| {
+        if let WireValue::Number(id) = content {
             voters.push(id);
         }
     })?;
@@ -385,7 +398,7 @@ mod tests {
     fn read_all(parts: &[(&str, Vec<u8>)]) -> Result<(Vec<String>, WalEnd), WalError> {
         let segments: Vec<_> = parts
             .iter()
-            .map(|(name, bytes)| Segment {
+            .map(|(name, bytes)| WalSegment {
                 name: (*name).into(),
                 bytes,
             })
@@ -399,9 +412,9 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read() {
+    fn wal_round_trips() {
         let bytes = log();
-        let (records, end) = read_all(&[(WalWriter::FILE, bytes.clone())]).unwrap();
+        let (records, end) = read_all(&[(WalWriter::FILE_NAME, bytes.clone())]).unwrap();
         assert_eq!(records.len(), 6, "{records:#?}");
         assert!(records[4].contains("State { term: 1") && records[4].ends_with("commit: 2 }"));
         assert!(
@@ -414,25 +427,29 @@ mod tests {
         let mut long = bytes.clone();
         long.resize(64_000, 0);
         assert_eq!(
-            read_all(&[(WalWriter::FILE, long)]).unwrap(),
+            read_all(&[(WalWriter::FILE_NAME, long)]).unwrap(),
             (records, end)
         );
     }
 
     #[test]
-    fn a_log_that_is_cut_anywhere_is_read_up_to_there() {
+    fn truncated_wal_yields_a_prefix() {
         let bytes = log();
-        let whole = read_all(&[(WalWriter::FILE, bytes.clone())]).unwrap().0;
+        let whole = read_all(&[(WalWriter::FILE_NAME, bytes.clone())])
+            .unwrap()
+            .0;
         for len in 0..bytes.len() {
-            let (records, _) = read_all(&[(WalWriter::FILE, bytes[..len].to_vec())]).unwrap();
+            let (records, _) = read_all(&[(WalWriter::FILE_NAME, bytes[..len].to_vec())]).unwrap();
             assert_eq!(records, whole[..records.len()], "{len}");
         }
     }
 
     #[test]
-    fn every_flipped_bit_is_noticed_where_the_format_has_a_checksum() {
+    fn detects_bit_flips_in_checksummed_data() {
         let bytes = log();
-        let whole = read_all(&[(WalWriter::FILE, bytes.clone())]).unwrap().0;
+        let whole = read_all(&[(WalWriter::FILE_NAME, bytes.clone())])
+            .unwrap()
+            .0;
         // The checksum covers only the data, so etcd does not detect a changed record type either.
         let mut types = Vec::new();
         let mut at = 0;
@@ -445,7 +462,7 @@ mod tests {
             for bit in 0..8 {
                 let mut flipped = bytes.clone();
                 flipped[at] ^= 1 << bit;
-                if let Ok((records, _)) = read_all(&[(WalWriter::FILE, flipped)]) {
+                if let Ok((records, _)) = read_all(&[(WalWriter::FILE_NAME, flipped)]) {
                     assert!(whole.starts_with(&records), "byte {at} bit {bit}");
                 }
             }
@@ -453,9 +470,9 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_segment_is_named() {
+    fn reports_missing_segment() {
         let second = "0000000000000002-0000000000000009.wal";
-        let error = read_all(&[(WalWriter::FILE, log()), (second, log())]).unwrap_err();
+        let error = read_all(&[(WalWriter::FILE_NAME, log()), (second, log())]).unwrap_err();
         assert!(error.to_string().contains("segment 1"), "{error}");
         assert_eq!(segment_number(second), Some(2));
         for name in [

@@ -1,7 +1,7 @@
 //! Finds the tail of a WAL: the entries after the last one that a database has applied.
 
 use super::wal_reader::{
-    RecordError, Segment, WalEnd, WalEntry, WalError, WalRecord, read_wal, segment_name,
+    RecordError, WalEnd, WalEntry, WalError, WalRecord, WalSegment, parse_segment_name, read_wal,
 };
 
 /// `EntryConfChangeV2` in `raftpb/raft.proto`.
@@ -11,7 +11,7 @@ const SCANNED_BYTES: usize = 256 << 10;
 /// A reason why a WAL's tail may be incomplete.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub enum TailProblem {
+pub enum WalTailProblem {
     /// A record is corrupt, or a segment is missing.
     #[error(transparent)]
     Unreadable(#[from] WalError),
@@ -49,7 +49,7 @@ pub enum TailProblem {
 /// A readable prefix of a WAL is what the disk held at some earlier time, so replaying it gives a
 /// state that the member could have reached after a crash at that time.
 pub struct WalTail<'t, 's> {
-    segments: &'t [Segment<'s>],
+    segments: &'t [WalSegment<'s>],
     applied: u64,
     /// Each entry's position among all entry records, and its term. If a new leader replaces an
     /// entry, the later record wins.
@@ -59,15 +59,16 @@ pub struct WalTail<'t, 's> {
     /// The term of the last entry or snapshot that can be read.
     pub last_term: u64,
     /// `None` if the WAL is intact.
-    pub problem: Option<TailProblem>,
+    pub problem: Option<WalTailProblem>,
 }
 
 impl<'t, 's> WalTail<'t, 's> {
     /// Finds the entries after `applied`. Like etcd, it ignores older segments (`searchIndex` in
     /// `server/storage/wal/util.go`), so corruption in them does not matter.
     #[must_use]
-    pub fn after(segments: &'t [Segment<'s>], applied: u64) -> Self {
-        let first_index = |segment: &Segment<'_>| segment_name(&segment.name).map_or(0, |n| n.1);
+    pub fn after(segments: &'t [WalSegment<'s>], applied: u64) -> Self {
+        let first_index =
+            |segment: &WalSegment<'_>| parse_segment_name(&segment.name).map_or(0, |n| n.1);
         let start = segments
             .iter()
             .rposition(|segment| first_index(segment) <= applied.saturating_add(1));
@@ -104,8 +105,8 @@ impl<'t, 's> WalTail<'t, 's> {
                 Ok(end) => data_after(segments.last(), end),
             };
         }
-        if last < applied && !matches!(tail.problem, Some(TailProblem::Unreadable(_))) {
-            tail.problem = Some(TailProblem::EndsEarly { last, applied });
+        if last < applied && !matches!(tail.problem, Some(WalTailProblem::Unreadable(_))) {
+            tail.problem = Some(WalTailProblem::EndsEarly { last, applied });
         }
         tail
     }
@@ -147,7 +148,7 @@ impl<'t, 's> WalTail<'t, 's> {
 
     fn stop_at_gap(&mut self, next: u64) -> Result<(), RecordError> {
         let last = self.last_index();
-        self.problem = Some(TailProblem::Gap { last, next });
+        self.problem = Some(WalTailProblem::Gap { last, next });
         Err(RecordError::Stopped)
     }
 
@@ -169,12 +170,12 @@ impl<'t, 's> WalTail<'t, 's> {
 
     /// Returns how many of the first `count` entries are not known to be committed.
     #[must_use]
-    pub fn uncommitted_of(&self, count: u64) -> u64 {
+    pub fn uncommitted_count(&self, count: u64) -> u64 {
         count.saturating_sub(self.commit.saturating_sub(self.applied))
     }
 
     /// Rereads the entries in order. Fails if the WAL has changed or become unreadable.
-    pub fn each(&self, on_entry: &mut dyn FnMut(&WalEntry<'_>)) -> Result<(), WalError> {
+    pub fn for_each_entry(&self, on_entry: &mut dyn FnMut(&WalEntry<'_>)) -> Result<(), WalError> {
         let mut wanted = self.entries.iter().peekable();
         let mut position = 0;
         let read = read_wal(self.segments, &mut |record| {
@@ -196,7 +197,7 @@ impl<'t, 's> WalTail<'t, 's> {
 
 /// Checks for data after the end of the WAL. etcd preallocates segments with zeros and treats the
 /// first zero length as the end.
-fn data_after(segment: Option<&Segment<'_>>, end: WalEnd) -> Option<TailProblem> {
+fn data_after(segment: Option<&WalSegment<'_>>, end: WalEnd) -> Option<WalTailProblem> {
     let segment = segment?;
     let size_bytes = segment.bytes.size_bytes().unwrap_or_default();
     let (zeros, mut buffer) = (vec![0; SCANNED_BYTES], vec![0; SCANNED_BYTES]);
@@ -206,7 +207,7 @@ fn data_after(segment: Option<&Segment<'_>>, end: WalEnd) -> Option<TailProblem>
         let read = segment.bytes.read_exact_at(&mut buffer, offset);
         read.is_err() || !zeros.starts_with(&buffer)
     });
-    has_data.then(|| TailProblem::DataAfterEnd {
+    has_data.then(|| WalTailProblem::DataAfterEnd {
         segment: segment.name.clone(),
         offset_bytes: end.offset_bytes,
     })
@@ -231,12 +232,12 @@ mod tests {
         wal.take()
     }
 
-    fn tail_of(bytes: &Vec<u8>, applied: u64) -> (Vec<u8>, Option<TailProblem>) {
-        let name = WalWriter::FILE.into();
-        let segments = [Segment { name, bytes }];
+    fn tail_of(bytes: &Vec<u8>, applied: u64) -> (Vec<u8>, Option<WalTailProblem>) {
+        let name = WalWriter::FILE_NAME.into();
+        let segments = [WalSegment { name, bytes }];
         let tail = WalTail::after(&segments, applied);
         let mut data = Vec::new();
-        tail.each(&mut |entry| data.push(entry.data.first().copied().unwrap_or(u8::MAX)))
+        tail.for_each_entry(&mut |entry| data.push(entry.data.first().copied().unwrap_or(u8::MAX)))
             .unwrap();
         (data, tail.problem)
     }
@@ -246,13 +247,13 @@ mod tests {
         assert!(matches!(tail_of(&wal(), 4), (data, None) if data == [3, 4, 5]));
         assert!(matches!(tail_of(&wal(), 7), (data, None) if data.is_empty()));
         let (_, problem) = tail_of(&wal(), 8);
-        assert!(matches!(problem, Some(TailProblem::EndsEarly { .. })));
+        assert!(matches!(problem, Some(WalTailProblem::EndsEarly { .. })));
     }
 
     #[test]
     fn an_applied_snapshot_of_a_later_term_discards_the_tail() {
-        let (name, bytes) = (WalWriter::FILE.into(), &wal());
-        let segments = [Segment { name, bytes }];
+        let (name, bytes) = (WalWriter::FILE_NAME.into(), &wal());
+        let segments = [WalSegment { name, bytes }];
         let mut tail = WalTail::after(&segments, 4);
         tail.take_snapshot(4, tail.last_term).unwrap();
         assert_eq!(tail.len(), 3);
@@ -272,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn a_zeroed_range_is_not_taken_for_the_end() {
+    fn zeroed_range_is_reported() {
         let intact = wal();
         for start in (0..intact.len() - 64).step_by(8) {
             let mut zeroed = intact.clone();

@@ -1,6 +1,6 @@
 //! Encodes the WAL of a new cluster that starts from an existing database.
 
-use super::config::{add_member, voters};
+use super::config::{encode_add_member, encode_conf_state};
 use super::protobuf;
 use crate::membership::MemberIdentity;
 
@@ -26,7 +26,7 @@ pub struct WalWriter {
 
 impl WalWriter {
     /// The file name of the first segment.
-    pub const FILE: &'static str = "0000000000000000-0000000000000000.wal";
+    pub const FILE_NAME: &'static str = "0000000000000000-0000000000000000.wal";
 
     /// Returns a WAL for member `own_id` that only adds `members`, which must be sorted by ID.
     #[must_use]
@@ -49,10 +49,10 @@ impl WalWriter {
         wal.record(METADATA, Some(&metadata));
         wal.snapshot(0, 0, None);
         for member in members {
-            wal.entry(CONFIG_CHANGE, &add_member(member));
+            wal.entry(CONFIG_CHANGE, &encode_add_member(member));
         }
         wal.commit();
-        wal.snapshot(wal.last_index, TERM, Some(&voters(&ids)));
+        wal.snapshot(wal.last_index, TERM, Some(&encode_conf_state(&ids)));
         wal
     }
 
@@ -119,14 +119,14 @@ impl WalWriter {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Segment, WalEnd, WalRecord, read_wal};
+    use super::super::{WalEnd, WalRecord, WalSegment, read_wal};
     use super::*;
     use crate::membership::cluster_id;
     use ring::digest::{SHA256, digest};
 
     fn read_states(bytes: &Vec<u8>, states: &mut Vec<(u64, u64, u64)>) -> WalEnd {
-        let segment = Segment {
-            name: WalWriter::FILE.into(),
+        let segment = WalSegment {
+            name: WalWriter::FILE_NAME.into(),
             bytes,
         };
         read_wal(&[segment], &mut |record| {
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_of_one_member_has_the_known_bytes() {
+    fn single_member_wal_matches_known_bytes() {
         let urls = vec!["https://10.0.0.1:2380".to_string()];
         let members = [MemberIdentity::new("m1", urls, "etcd-cluster")];
         assert_eq!(members[0].id, 0x6304_4e73_c12f_33cd);

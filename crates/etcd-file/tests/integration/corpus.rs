@@ -2,12 +2,12 @@
 //! a panic.
 
 use etcd_file::Scratch;
-use etcd_file::check::{Origin, check};
+use etcd_file::check::{FileOrigin, check};
 use etcd_file::mvcc::{KeyValue, RecordKey};
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
-use test_support::bolt_file::{Options, write};
-use test_support::etcd_content::{Store, key_value, revision, set, tombstone};
+use test_support::bolt_file::{BoltFileOptions, write};
+use test_support::etcd_content::{MvccModel, key_value, revision, set, tombstone};
 
 fn corpus(target: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -16,7 +16,7 @@ fn corpus(target: &str) -> PathBuf {
 }
 
 fn seeds() -> Vec<(&'static str, &'static str, Vec<u8>)> {
-    let mut store = Store::default();
+    let mut store = MvccModel::default();
     for number in 0..12u8 {
         store.put(
             &[b'a' + number % 5],
@@ -30,12 +30,12 @@ fn seeds() -> Vec<(&'static str, &'static str, Vec<u8>)> {
     set(&mut tree, "alarm", b"\x08\x01\x10\x01".to_vec(), "");
     set(&mut tree, "meta", "scheduledCompactRev", revision(3, 0));
     set(&mut tree, "meta", "finishedCompactRev", revision(3, 0));
-    let small = Options {
+    let small = BoltFileOptions {
         page_size: 1024,
         max_elements: 4,
-        ..Options::default()
+        ..BoltFileOptions::default()
     };
-    let listed = Options {
+    let listed = BoltFileOptions {
         freelist: Some(vec![3]),
         ..small.clone()
     };
@@ -66,7 +66,7 @@ fn seeds() -> Vec<(&'static str, &'static str, Vec<u8>)> {
             "big-endian",
             write(
                 &tree,
-                &Options {
+                &BoltFileOptions {
                     big_endian: true,
                     ..small
                 },
@@ -106,8 +106,8 @@ fn no_seed_makes_anything_panic() {
         for entry in std::fs::read_dir(corpus(target)).unwrap() {
             let bytes = std::fs::read(entry.unwrap().path()).unwrap();
             let _ = RecordKey::parse(&bytes);
-            let _ = KeyValue::decode(&mut etcd_file::bolt::Value::whole(&bytes));
-            let checked = check(&bytes, Origin::Database, &scratch, &mut |_| {
+            let _ = KeyValue::decode(&mut etcd_file::bolt::ElementValue::from_slice(&bytes));
+            let checked = check(&bytes, FileOrigin::Database, &scratch, &mut |_| {
                 ControlFlow::Continue(())
             });
             assert!(checked.is_ok());

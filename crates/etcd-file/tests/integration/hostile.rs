@@ -8,22 +8,24 @@
 )]
 
 use etcd_file::Scratch;
-use etcd_file::bolt::Bolt;
-use etcd_file::check::{Checked, Origin, check};
+use etcd_file::bolt::BoltFile;
+use etcd_file::check::{CheckReport, FileOrigin, check};
 use etcd_file::finding::Severity;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
-use test_support::bolt_file::{Node, Options, Tree, fix_checksum, meta, values, write};
-use test_support::etcd_content::{Store, set};
+use test_support::bolt_file::{
+    BoltFileOptions, BoltNode, BoltTree, fix_checksum, meta, values, write,
+};
+use test_support::etcd_content::{MvccModel, set};
 
 fn scratch() -> std::io::Result<Box<dyn Scratch>> {
     Ok(Box::new(Vec::<u8>::new()))
 }
 
-fn check_bytes(file: &Vec<u8>) -> Checked {
+fn check_bytes(file: &Vec<u8>) -> CheckReport {
     let mut done = 0;
-    let checked = check(file, Origin::Database, &scratch, &mut |bytes| {
+    let checked = check(file, FileOrigin::Database, &scratch, &mut |bytes| {
         done += bytes;
         ControlFlow::Continue(())
     })
@@ -39,7 +41,7 @@ fn structure_errors(file: &Vec<u8>) -> String {
     let checked = check_bytes(file);
     let told: Vec<_> = checked
         .structure
-        .of(Severity::Error)
+        .with_severity(Severity::Error)
         .map(ToString::to_string)
         .collect();
     assert_eq!(told.is_empty(), checked.summary.is_some());
@@ -50,16 +52,16 @@ const PAGE: usize = 1024;
 
 /// A database with three levels of pages, inline buckets and overflow.
 fn sample() -> Vec<u8> {
-    let mut store = Store::default();
+    let mut store = MvccModel::default();
     for number in 0..60u32 {
         let key = format!("key-{:02}", number % 20);
         store.put(key.as_bytes(), &vec![b'v'; 30 + number as usize]);
     }
     store.put(b"big", &[b'b'; 5000]);
-    let options = Options {
+    let options = BoltFileOptions {
         page_size: PAGE,
         max_elements: 4,
-        ..Options::default()
+        ..BoltFileOptions::default()
     };
     write(&store.database(), &options)
 }
@@ -80,14 +82,14 @@ fn put(file: &mut [u8], at: usize, bytes: &[u8]) {
 }
 
 #[test]
-fn the_sample_itself_is_whole() {
+fn sample_is_intact() {
     let file = sample();
     assert_eq!(structure_errors(&file), "");
     assert!(pages_with(&file, 1).len() > 3 && pages_with(&file, 2).len() > 10);
 }
 
 #[test]
-fn a_file_that_was_cut_anywhere_is_told() {
+fn truncation_is_reported() {
     let file = sample();
     for len in (0..file.len()).step_by(61) {
         let told = structure_errors(&file[..len].to_vec());
@@ -99,7 +101,7 @@ fn a_file_that_was_cut_anywhere_is_told() {
 }
 
 #[test]
-fn every_field_of_a_meta_out_of_range_is_told_or_falls_back_to_the_other_meta() {
+fn invalid_meta_fields_are_reported() {
     let whole = sample();
     // magic, version, page size, root, free list, high-water mark; with and without a right checksum.
     for (offset, width) in [(16, 4), (20, 4), (24, 4), (32, 8), (48, 8), (56, 8)] {
@@ -125,18 +127,22 @@ fn every_field_of_a_meta_out_of_range_is_told_or_falls_back_to_the_other_meta() 
 }
 
 #[test]
-fn one_damaged_meta_is_a_warning_in_a_database_and_an_error_in_a_snapshot() {
+fn one_corrupt_meta_is_an_error_only_in_a_snapshot() {
     for page in [0, 1] {
         let mut file = sample();
         file[page * PAGE + 30] ^= 1;
         let checked = check_bytes(&file);
         assert_eq!(checked.structure.errors(), 0);
-        let warning = checked.structure.of(Severity::Warning).next().unwrap();
+        let warning = checked
+            .structure
+            .with_severity(Severity::Warning)
+            .next()
+            .unwrap();
         let told = warning.to_string();
         assert!(told.starts_with(&format!("page {page}, ")), "{told}");
         assert!(told.contains("checksum"), "{told}");
         assert!(checked.summary.is_some());
-        let strict = check(&file, Origin::Snapshot, &scratch, &mut |_| {
+        let strict = check(&file, FileOrigin::Snapshot, &scratch, &mut |_| {
             ControlFlow::Continue(())
         });
         assert_eq!(strict.unwrap().structure.errors(), 1);
@@ -144,7 +150,7 @@ fn one_damaged_meta_is_a_warning_in_a_database_and_an_error_in_a_snapshot() {
 }
 
 #[test]
-fn every_field_of_a_page_out_of_range_is_told_with_its_page() {
+fn invalid_page_fields_are_reported_with_their_page() {
     let whole = sample();
     for flag in [1u8, 2] {
         for page in pages_with(&whole, flag) {
@@ -184,7 +190,7 @@ fn every_field_of_a_page_out_of_range_is_told_with_its_page() {
 }
 
 #[test]
-fn cycles_and_shared_pages_are_told_and_not_followed() {
+fn cycles_and_shared_pages_are_reported() {
     let whole = sample();
     let branches = pages_with(&whole, 1);
     for page in &branches {
@@ -200,7 +206,7 @@ fn cycles_and_shared_pages_are_told_and_not_followed() {
             // it.
             let uneven = check_bytes(&file)
                 .structure
-                .of(Severity::Warning)
+                .with_severity(Severity::Warning)
                 .any(|finding| finding.problem.contains("at depth"));
             assert!(
                 told.contains("more than once") || told.contains("is not greater") || uneven,
@@ -211,7 +217,7 @@ fn cycles_and_shared_pages_are_told_and_not_followed() {
 }
 
 #[test]
-fn overflow_over_pages_in_use_is_told() {
+fn overflow_into_used_pages_is_reported() {
     let whole = sample();
     let leaf = pages_with(&whole, 2)[0];
     let mut file = whole.clone();
@@ -224,7 +230,7 @@ fn overflow_over_pages_in_use_is_told() {
 }
 
 #[test]
-fn keys_out_of_order_are_told_with_page_and_bucket() {
+fn unsorted_keys_are_reported_with_page_and_bucket() {
     let mut file = sample();
     // Zero the main revision in the second key of a leaf of bucket "key".
     let page = pages_with(&file, 2)
@@ -246,17 +252,17 @@ fn keys_out_of_order_are_told_with_page_and_bucket() {
 }
 
 #[test]
-fn overlapping_elements_are_refused_since_the_work_would_not_be_bounded() {
+fn overlapping_elements_are_rejected() {
     // A page of 4,000 elements that all claim the same value of 60,000 bytes: 240 MB of it to read.
     const SIZE: usize = 1 << 17;
-    let options = Options {
+    let options = BoltFileOptions {
         page_size: SIZE,
         inline: false,
         max_elements: 65_000,
-        ..Options::default()
+        ..BoltFileOptions::default()
     };
     let records = values((0..4000u32).map(|number| (number.to_be_bytes(), [])));
-    let mut file = write(&Tree::from([(b"key".to_vec(), records)]), &options);
+    let mut file = write(&BoltTree::from([(b"key".to_vec(), records)]), &options);
     let page_at = 2 * SIZE;
     assert_eq!(file[page_at + 10..page_at + 12], 4000u16.to_le_bytes());
     for index in 0..4000 {
@@ -268,28 +274,28 @@ fn overlapping_elements_are_refused_since_the_work_would_not_be_bounded() {
     }
     let checked = check_bytes(&file);
     assert_eq!(checked.structure.errors(), 3999);
-    assert_eq!(checked.structure.of(Severity::Error).count(), 50);
+    assert_eq!(checked.structure.with_severity(Severity::Error).count(), 50);
 }
 
 #[test]
-fn a_tree_deeper_than_any_is_told() {
+fn excessive_depth_is_reported() {
     let mut tree = values([("leaf", "value")]);
     for _ in 0..100 {
-        tree = Node::Bucket(Tree::from([(b"nested".to_vec(), tree)]));
+        tree = BoltNode::Bucket(BoltTree::from([(b"nested".to_vec(), tree)]));
     }
-    let options = Options {
+    let options = BoltFileOptions {
         page_size: PAGE,
         inline: false,
-        ..Options::default()
+        ..BoltFileOptions::default()
     };
-    let told = structure_errors(&write(&Tree::from([(b"top".to_vec(), tree)]), &options));
+    let told = structure_errors(&write(&BoltTree::from([(b"top".to_vec(), tree)]), &options));
     assert!(told.contains("more than 64 levels deep"), "{told}");
 }
 
 #[test]
-fn inline_buckets_that_lie_are_told() {
-    let options = Options::default();
-    let tree = Tree::from([(b"meta".to_vec(), values([("key", "value")]))]);
+fn invalid_inline_buckets_are_reported() {
+    let options = BoltFileOptions::default();
+    let tree = BoltTree::from([(b"meta".to_vec(), values([("key", "value")]))]);
     let whole = write(&tree, &options);
     let page = 2 * 4096;
     // The page header, one element and the name "meta" precede the bucket's header and its page.
@@ -318,14 +324,14 @@ fn inline_buckets_that_lie_are_told() {
 }
 
 #[test]
-fn free_lists_that_lie_are_told() {
+fn invalid_free_lists_are_reported() {
     let list = |ids: Vec<u64>, unused_pages| {
-        let options = Options {
+        let options = BoltFileOptions {
             freelist: Some(ids),
             unused_pages,
-            ..Options::default()
+            ..BoltFileOptions::default()
         };
-        write(&Store::default().database(), &options)
+        write(&MvccModel::default().database(), &options)
     };
     // Pages 0 and 1 are meta pages, 2 is the free list, 3 is the tree, and the rest are unused.
     assert_eq!(structure_errors(&list(vec![4, 5], 2)), "");
@@ -365,12 +371,12 @@ fn free_lists_that_lie_are_told() {
         let first_free = 2 + pages + 1;
         ids.truncate(1);
         ids.extend((0..many.len() as u64).map(|n| first_free + n));
-        let options = Options {
+        let options = BoltFileOptions {
             freelist: Some(ids),
             unused_pages: many.len() as u64,
-            ..Options::default()
+            ..BoltFileOptions::default()
         };
-        let mut file = write(&Store::default().database(), &options);
+        let mut file = write(&MvccModel::default().database(), &options);
         put(&mut file, 2 * 4096 + 10, &[0xff, 0xff]);
         file
     };
@@ -378,7 +384,7 @@ fn free_lists_that_lie_are_told() {
 }
 
 #[test]
-fn a_meta_that_promises_more_pages_than_can_be_checked_is_refused_at_once() {
+fn excessive_page_count_is_rejected() {
     struct Sparse(Vec<u8>);
     impl etcd_file::ReadAt for Sparse {
         fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> std::io::Result<()> {
@@ -392,15 +398,15 @@ fn a_meta_that_promises_more_pages_than_can_be_checked_is_refused_at_once() {
             Ok(1 << 60)
         }
     }
-    let options = Options::default();
+    let options = BoltFileOptions::default();
     let file = Sparse(meta(&options, 0, 10, 3, u64::MAX, 1 << 40));
-    let checked = check(&file, Origin::Database, &scratch, &mut |_| {
+    let checked = check(&file, FileOrigin::Database, &scratch, &mut |_| {
         ControlFlow::Continue(())
     });
     let told = checked
         .unwrap()
         .structure
-        .of(Severity::Error)
+        .with_severity(Severity::Error)
         .next()
         .unwrap()
         .to_string();
@@ -412,17 +418,17 @@ fn a_meta_that_promises_more_pages_than_can_be_checked_is_refused_at_once() {
 
 #[test]
 fn both_byte_orders_and_all_page_sizes_are_read() {
-    let mut store = Store::default();
+    let mut store = MvccModel::default();
     for number in 0..500u32 {
         store.put(&number.to_be_bytes(), &vec![1; number as usize * 7 % 3000]);
     }
     let mut hashes = Vec::new();
     for page_size in [1024, 4096, 16384, 65536, 1 << 20] {
         for big_endian in [false, true] {
-            let options = Options {
+            let options = BoltFileOptions {
                 page_size,
                 big_endian,
-                ..Options::default()
+                ..BoltFileOptions::default()
             };
             let checked = check_bytes(&write(&store.database(), &options));
             assert_eq!(checked.structure.errors() + checked.content.errors(), 0);
@@ -444,27 +450,27 @@ fn trees() -> impl Strategy<Value = (BTreeMap<Vec<u8>, Vec<u8>>, usize, bool)> {
 }
 
 fn file_of(entries: &BTreeMap<Vec<u8>, Vec<u8>>, max_elements: usize, inline: bool) -> Vec<u8> {
-    let mut tree = Store::default().database();
+    let mut tree = MvccModel::default().database();
     tree.insert(b"other".to_vec(), values(entries.clone()));
     set(&mut tree, "zz", "last", "bucket");
-    let options = Options {
+    let options = BoltFileOptions {
         page_size: PAGE,
         max_elements,
         inline,
-        ..Options::default()
+        ..BoltFileOptions::default()
     };
     write(&tree, &options)
 }
 
 proptest! {
     #[test]
-    fn what_is_in_a_file_comes_out_again_in_order_and_from_any_key(
+    fn cursor_iterates_and_seeks_in_order(
         (entries, max_elements, inline) in trees(),
         from in proptest::collection::vec(any::<u8>(), 0..4),
     ) {
         let file = file_of(&entries, max_elements, inline);
         prop_assert_eq!(structure_errors(&file), "");
-        let bolt = Bolt::open(&file).unwrap();
+        let bolt = BoltFile::open(&file).unwrap();
         prop_assert!(bolt.cursor(b"nothing").unwrap().is_none());
         let mut cursor = bolt.cursor(b"other").unwrap().unwrap();
         let mut found = Vec::new();
@@ -480,7 +486,7 @@ proptest! {
     }
 
     #[test]
-    fn no_damage_makes_the_check_or_the_cursor_panic_or_run_away(
+    fn random_corruption_causes_no_panic_or_endless_loop(
         (entries, max_elements, inline) in trees(),
         damage in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..20),
     ) {
@@ -490,7 +496,7 @@ proptest! {
             file[at] = byte;
         }
         check_bytes(&file);
-        let Ok(bolt) = Bolt::open(&file) else { return Ok(()) };
+        let Ok(bolt) = BoltFile::open(&file) else { return Ok(()) };
         let mut elements = 0;
         if let Ok(Some(mut cursor)) = bolt.cursor(b"other") {
             while let Ok(Some(_)) = cursor.next() {

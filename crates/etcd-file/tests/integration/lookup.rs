@@ -5,8 +5,8 @@ use etcd_file::keyspace::{newest_values, values_at};
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use test_support::bolt_file::{Options, write};
-use test_support::etcd_content::Store;
+use test_support::bolt_file::{BoltFileOptions, write};
+use test_support::etcd_content::MvccModel;
 
 /// A file that counts the bytes read from it.
 struct Counting {
@@ -27,8 +27,8 @@ impl ReadAt for Counting {
 }
 
 #[test]
-fn a_key_whose_revision_is_known_is_read_without_the_rest_of_the_database() {
-    let mut store = Store::default();
+fn lookup_by_revision_reads_few_pages() {
+    let mut store = MvccModel::default();
     for number in 0..2000u32 {
         store.put(format!("key{}", number % 1000).as_bytes(), &[7; 1000]);
     }
@@ -36,7 +36,7 @@ fn a_key_whose_revision_is_known_is_read_without_the_rest_of_the_database() {
     store.put(b"wanted", b"value");
     store.delete(b"key1");
     let file = Counting {
-        file: write(&store.database(), &Options::default()),
+        file: write(&store.database(), &BoltFileOptions::default()),
         read_bytes: Cell::new(0),
     };
     let key = |name: &str| name.as_bytes().to_vec();

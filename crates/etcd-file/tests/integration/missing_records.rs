@@ -1,40 +1,40 @@
 //! Tests that the check detects missing records, as in a database file that was copied from a
 //! running member.
 
-use etcd_file::check::{Checked, Origin, check};
+use etcd_file::check::{CheckReport, FileOrigin, check};
 use etcd_file::finding::{Findings, Severity};
 use etcd_file::{ReadAt, Scratch};
 use std::ops::ControlFlow;
-use test_support::bolt_file::{Options, Tree, write};
-use test_support::etcd_content::{Store, key_value, revision, set, tombstone};
+use test_support::bolt_file::{BoltFileOptions, BoltTree, write};
+use test_support::etcd_content::{MvccModel, key_value, revision, set, tombstone};
 
 fn scratch() -> std::io::Result<Box<dyn Scratch>> {
     Ok(Box::new(Vec::<u8>::new()))
 }
 
-fn checked(file: &dyn ReadAt) -> Checked {
-    check(file, Origin::Database, &scratch, &mut |_| {
+fn checked(file: &dyn ReadAt) -> CheckReport {
+    check(file, FileOrigin::Database, &scratch, &mut |_| {
         ControlFlow::Continue(())
     })
     .unwrap()
 }
 
 fn errors(findings: &Findings) -> Vec<String> {
-    let errors = findings.of(Severity::Error);
+    let errors = findings.with_severity(Severity::Error);
     errors.map(ToString::to_string).collect()
 }
 
 /// Returns the errors about missing records, and asserts that there are no others.
-fn missing(tree: &Tree) -> String {
-    let checked = checked(&write(tree, &Options::default()));
+fn missing(tree: &BoltTree) -> String {
+    let checked = checked(&write(tree, &BoltFileOptions::default()));
     assert_eq!(errors(&checked.structure), [""; 0]);
     assert_eq!(errors(&checked.content), [""; 0]);
     errors(&checked.missing).join("\n")
 }
 
 /// Revisions 2 to 21: five keys with four values each.
-fn store() -> Store {
-    let mut store = Store::default();
+fn store() -> MvccModel {
+    let mut store = MvccModel::default();
     for number in 0..20u8 {
         store.put(&[b'a' + number % 5], &[number]);
     }
@@ -42,9 +42,9 @@ fn store() -> Store {
 }
 
 #[test]
-fn a_missing_record_is_an_error_with_its_place() {
+fn missing_record_is_reported_with_its_location() {
     assert_eq!(missing(&store().database()), "");
-    let mut store = Store::default();
+    let mut store = MvccModel::default();
     for number in 0..20u8 {
         store.put(&[number], b"value");
     }
@@ -86,7 +86,7 @@ fn a_compaction_removes_records_and_nothing_is_missing() {
 #[test]
 fn a_record_that_is_missing_above_the_compacted_revision_is_an_error() {
     for (removed, is_error) in [(11, false), (12, false), (13, true), (20, true)] {
-        let mut store = Store::default();
+        let mut store = MvccModel::default();
         for number in 0..20u8 {
             store.put(&[number], b"value");
         }
@@ -110,7 +110,7 @@ fn a_missing_change_of_a_transaction_is_an_error() {
         (&[0, 2], "between revisions 2/0 and 2/2"),
         (&[1, 2], "before revision 2/1"),
     ] {
-        let mut tree = Store::default().database();
+        let mut tree = MvccModel::default().database();
         for sub in subs {
             let (key, value) = put(2, *sub);
             set(&mut tree, "key", key, value);
@@ -124,10 +124,9 @@ fn a_missing_change_of_a_transaction_is_an_error() {
 }
 
 #[test]
-fn a_change_of_a_key_whose_value_before_is_missing_is_an_error_even_if_that_was_below_the_compacted_revision()
- {
-    let changed = |change: &dyn Fn(&mut Store)| {
-        let mut store = Store::default();
+fn update_without_an_earlier_record_is_an_error() {
+    let changed = |change: &dyn Fn(&mut MvccModel)| {
+        let mut store = MvccModel::default();
         store.put(b"a", b"1");
         store.put(b"b", b"1");
         store.put(b"c", b"1");
@@ -171,12 +170,12 @@ fn the_gap_before_the_marker_of_a_revision_bump_is_no_error() {
 }
 
 #[test]
-fn a_page_that_begins_with_another_key_than_its_parent_says_is_damage() {
+fn first_key_must_match_the_parent_page() {
     const PAGE: usize = 1024;
-    let options = Options {
+    let options = BoltFileOptions {
         page_size: PAGE,
         max_elements: 4,
-        ..Options::default()
+        ..BoltFileOptions::default()
     };
     let mut file = write(&store().database(), &options);
     // The first leaf page of bucket "key": its first revision becomes greater, and is still the least one on the page.

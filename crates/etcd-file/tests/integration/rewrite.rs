@@ -8,29 +8,31 @@
     clippy::ptr_arg
 )]
 
-use etcd_file::Failure;
-use etcd_file::bolt::{Bolt, Entries, Entry, Rewrite, RewriteError, Visitor};
+use etcd_file::FileAccessError;
+use etcd_file::bolt::{
+    BoltFile, BoltRewrite, BucketEntries, BucketEntry, BucketVisitor, RewriteError,
+};
 use etcd_file::finding::{Findings, Severity};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
-use test_support::bolt_file::{self, Node, Options, Tree, values};
+use test_support::bolt_file::{self, BoltFileOptions, BoltNode, BoltTree, values};
 
-struct Nothing;
+struct NoopVisitor;
 
-impl Visitor for Nothing {
+impl BucketVisitor for NoopVisitor {
     fn bucket(&mut self, _: &[u8]) {}
 
-    fn entry(&mut self, _: Entry<'_>) -> Result<(), Failure> {
+    fn entry(&mut self, _: BucketEntry<'_>) -> Result<(), FileAccessError> {
         Ok(())
     }
 }
 
 /// Applies a change to the bytes of a file, as it is applied on a disk.
-fn apply(file: &[u8], change: impl FnOnce(&mut Rewrite<'_, '_>)) -> Vec<u8> {
+fn apply(file: &[u8], change: impl FnOnce(&mut BoltRewrite<'_, '_>)) -> Vec<u8> {
     let file = file.to_vec();
-    let bolt = Bolt::open(&file).unwrap();
-    let mut rewrite = Rewrite::of(&bolt).unwrap();
+    let bolt = BoltFile::open(&file).unwrap();
+    let mut rewrite = BoltRewrite::new(&bolt).unwrap();
     change(&mut rewrite);
     let rewritten = rewrite.finish().unwrap();
     let mut changed = file[..rewritten.old_bytes as usize].to_vec();
@@ -41,20 +43,20 @@ fn apply(file: &[u8], change: impl FnOnce(&mut Rewrite<'_, '_>)) -> Vec<u8> {
 }
 
 /// Returns all elements, and asserts that the structural check has no findings.
-fn contents(file: &Vec<u8>) -> BTreeMap<Vec<u8>, Entries> {
-    let bolt = Bolt::open(file).unwrap();
+fn contents(file: &Vec<u8>) -> BTreeMap<Vec<u8>, BucketEntries> {
+    let bolt = BoltFile::open(file).unwrap();
     let mut findings = Findings::default();
-    etcd_file::bolt::check(&bolt, &mut Nothing, &mut findings, &mut |_| {
+    etcd_file::bolt::check(&bolt, &mut NoopVisitor, &mut findings, &mut |_| {
         ControlFlow::Continue(())
     })
     .unwrap();
     let problems: Vec<_> = [Severity::Error, Severity::Warning]
         .into_iter()
-        .flat_map(|severity| findings.of(severity))
+        .flat_map(|severity| findings.with_severity(severity))
         .map(ToString::to_string)
         .collect();
     assert!(problems.is_empty(), "{problems:?}");
-    let rewrite = Rewrite::of(&bolt).unwrap();
+    let rewrite = BoltRewrite::new(&bolt).unwrap();
     ["alarm", "auth", "key", "members", "meta", "new", "z"]
         .into_iter()
         .filter(|name| rewrite.has_bucket(name.as_bytes()))
@@ -66,32 +68,32 @@ fn number(n: u64) -> Vec<u8> {
     format!("{n:08}").into_bytes()
 }
 
-fn entries(bucket: &Node) -> Entries {
-    let Node::Bucket(tree) = bucket else {
+fn entries(bucket: &BoltNode) -> BucketEntries {
+    let BoltNode::Bucket(tree) = bucket else {
         panic!("a bucket")
     };
     tree.iter()
         .map(|(key, value)| match value {
-            Node::Value(value) => (key.clone(), value.clone()),
-            Node::Bucket(_) => panic!("a value"),
+            BoltNode::Value(value) => (key.clone(), value.clone()),
+            BoltNode::Bucket(_) => panic!("a value"),
         })
         .collect()
 }
 
-fn changed_as_expected(tree: &Tree, options: &Options) {
+fn changed_as_expected(tree: &BoltTree, options: &BoltFileOptions) {
     let file = bolt_file::write(tree, options);
     let mut expected: BTreeMap<_, _> = tree
         .iter()
         .map(|(name, bucket)| (name.clone(), entries(bucket)))
         .collect();
-    let members = Entries::from([(b"1a".to_vec(), vec![7; 100])]);
+    let members = BucketEntries::from([(b"1a".to_vec(), vec![7; 100])]);
     let changed = apply(&file, |rewrite| {
         rewrite.replace(b"members", members.clone()).unwrap();
         rewrite.append(b"key", b"99999999", b"").unwrap();
-        rewrite.replace(b"new", Entries::new()).unwrap();
+        rewrite.replace(b"new", BucketEntries::new()).unwrap();
     });
     expected.insert(b"members".to_vec(), members);
-    expected.insert(b"new".to_vec(), Entries::new());
+    expected.insert(b"new".to_vec(), BucketEntries::new());
     expected
         .entry(b"key".to_vec())
         .or_default()
@@ -108,8 +110,8 @@ fn changed_as_expected(tree: &Tree, options: &Options) {
     assert_eq!(contents(&again), expected);
 }
 
-fn etcd_tree(keys: u64) -> Tree {
-    Tree::from([
+fn etcd_tree(keys: u64) -> BoltTree {
+    BoltTree::from([
         (b"alarm".to_vec(), values::<Vec<u8>, Vec<u8>>([])),
         (b"auth".to_vec(), values([("authRevision", [0u8; 8])])),
         (
@@ -132,12 +134,12 @@ fn every_depth_page_size_and_byte_order_keeps_all_elements() {
                 // With two elements a page, 60 keys make a tree of depth 6.
                 for (keys, max_elements) in [(0, 9), (1, 9), (9, 9), (60, 2), (60, 3), (500, 1000)]
                 {
-                    let options = Options {
+                    let options = BoltFileOptions {
                         page_size,
                         big_endian,
                         inline,
                         max_elements,
-                        ..Options::default()
+                        ..BoltFileOptions::default()
                     };
                     changed_as_expected(&etcd_tree(keys), &options);
                 }
@@ -147,23 +149,23 @@ fn every_depth_page_size_and_byte_order_keeps_all_elements() {
 }
 
 #[test]
-fn a_database_without_buckets_and_one_with_a_stored_free_list_can_be_changed() {
-    changed_as_expected(&Tree::new(), &Options::default());
-    let listed = Options {
+fn rewrite_handles_no_buckets_and_a_stored_free_list() {
+    changed_as_expected(&BoltTree::new(), &BoltFileOptions::default());
+    let listed = BoltFileOptions {
         unused_pages: 3,
-        ..Options::default()
+        ..BoltFileOptions::default()
     };
     let pages = bolt_file::write(&etcd_tree(500), &listed).len() as u64 / 4096;
-    let options = Options {
+    let options = BoltFileOptions {
         freelist: Some((pages - 2..=pages).collect()),
         ..listed
     };
     let file = bolt_file::write(&etcd_tree(500), &options);
-    assert!(Bolt::open(&file).unwrap().meta().freelist.is_some());
+    assert!(BoltFile::open(&file).unwrap().meta().freelist.is_some());
     let changed = apply(&file, |rewrite| {
-        rewrite.replace(b"members", Entries::new()).unwrap();
+        rewrite.replace(b"members", BucketEntries::new()).unwrap();
     });
-    assert_eq!(Bolt::open(&changed).unwrap().meta().freelist, None);
+    assert_eq!(BoltFile::open(&changed).unwrap().meta().freelist, None);
     changed_as_expected(&etcd_tree(500), &options);
 }
 
@@ -174,17 +176,17 @@ fn a_leaf_and_a_branch_that_are_full_get_a_neighbour() {
         let mut tree = etcd_tree(0);
         let full = (0..keys).map(|n| (number(n), vec![1u8; 256]));
         tree.insert(b"key".to_vec(), values(full));
-        changed_as_expected(&tree, &Options::default());
+        changed_as_expected(&tree, &BoltFileOptions::default());
     }
     // A branch of 1024 bytes has 42 children of 16 + 8 bytes, and each leaf has one element.
     for keys in [41, 42, 43, 44, 42 * 42 - 1, 42 * 42, 42 * 42 + 1] {
         let mut tree = etcd_tree(0);
         let full = (0..keys).map(|n| (number(n), vec![1u8; 980]));
         tree.insert(b"key".to_vec(), values(full));
-        let options = Options {
+        let options = BoltFileOptions {
             page_size: 1024,
             max_elements: 42,
-            ..Options::default()
+            ..BoltFileOptions::default()
         };
         changed_as_expected(&tree, &options);
     }
@@ -192,11 +194,11 @@ fn a_leaf_and_a_branch_that_are_full_get_a_neighbour() {
 
 #[test]
 fn only_the_right_edge_is_written() {
-    let file = bolt_file::write(&etcd_tree(200_000), &Options::default());
-    let bolt = Bolt::open(&file).unwrap();
-    let mut rewrite = Rewrite::of(&bolt).unwrap();
+    let file = bolt_file::write(&etcd_tree(200_000), &BoltFileOptions::default());
+    let bolt = BoltFile::open(&file).unwrap();
+    let mut rewrite = BoltRewrite::new(&bolt).unwrap();
     rewrite.append(b"key", b"99999999", b"").unwrap();
-    rewrite.replace(b"members", Entries::new()).unwrap();
+    rewrite.replace(b"members", BucketEntries::new()).unwrap();
     let rewritten = rewrite.finish().unwrap();
     assert!(rewritten.written_pages <= 10, "{}", rewritten.written_pages);
 }
@@ -204,15 +206,15 @@ fn only_the_right_edge_is_written() {
 #[test]
 fn a_key_that_is_not_the_last_and_one_that_is_too_long_are_refused() {
     for keys in [5, 500] {
-        let file = bolt_file::write(&etcd_tree(keys), &Options::default());
-        let bolt = Bolt::open(&file).unwrap();
-        let mut rewrite = Rewrite::of(&bolt).unwrap();
+        let file = bolt_file::write(&etcd_tree(keys), &BoltFileOptions::default());
+        let bolt = BoltFile::open(&file).unwrap();
+        let mut rewrite = BoltRewrite::new(&bolt).unwrap();
         for key in [number(0), number(keys - 1)] {
             let error = rewrite.append(b"key", &key, b"").unwrap_err();
             assert!(matches!(error, RewriteError::NotLast { .. }), "{error}");
         }
         for key in [vec![b'9'; 32769], vec![]] {
-            let long = Entries::from([(key, vec![])]);
+            let long = BucketEntries::from([(key, vec![])]);
             let error = rewrite.replace(b"meta", long).unwrap_err();
             assert!(matches!(error, RewriteError::KeyLength { .. }), "{error}");
         }
@@ -221,13 +223,13 @@ fn a_key_that_is_not_the_last_and_one_that_is_too_long_are_refused() {
 
 #[test]
 fn a_transaction_id_that_can_not_grow_is_refused() {
-    let options = Options {
+    let options = BoltFileOptions {
         txid: (1 << 62) - 1,
-        ..Options::default()
+        ..BoltFileOptions::default()
     };
     let file = bolt_file::write(&etcd_tree(5), &options);
-    let bolt = Bolt::open(&file).unwrap();
-    let error = Rewrite::of(&bolt).unwrap().finish().err().unwrap();
+    let bolt = BoltFile::open(&file).unwrap();
+    let error = BoltRewrite::new(&bolt).unwrap().finish().err().unwrap();
     assert!(matches!(error, RewriteError::Overflow { .. }), "{error}");
 }
 
@@ -245,7 +247,7 @@ proptest! {
     ) {
         let mut tree = etcd_tree(0);
         tree.insert(b"key".to_vec(), values(keys.clone()));
-        let options = Options { page_size: 1 << bits, big_endian, inline, max_elements, ..Options::default() };
+        let options = BoltFileOptions { page_size: 1 << bits, big_endian, inline, max_elements, ..BoltFileOptions::default() };
         let file = bolt_file::write(&tree, &options);
         let changed = apply(&file, |rewrite| {
             rewrite.replace(b"meta", small.clone()).unwrap();
@@ -262,13 +264,13 @@ proptest! {
 /// Writes the pages that are complete into the file at once, as for a change that does not fit in memory.
 fn append_many(file: &[u8], elements: impl IntoIterator<Item = (Vec<u8>, Vec<u8>)>) -> Vec<u8> {
     let whole = file.to_vec();
-    let bolt = Bolt::open(&whole).unwrap();
-    let mut rewrite = Rewrite::of(&bolt).unwrap();
+    let bolt = BoltFile::open(&whole).unwrap();
+    let mut rewrite = BoltRewrite::new(&bolt).unwrap();
     let mut changed = file.to_vec();
-    let mut appending = rewrite.appending(b"key").unwrap();
+    let mut appending = rewrite.start_append(b"key").unwrap();
     for (key, value) in elements {
         appending.push(&key, &value).unwrap();
-        if let Some(pages) = appending.full_pages() {
+        if let Some(pages) = appending.take_completed_pages() {
             changed.truncate(pages.offset as usize);
             assert_eq!(changed.len() as u64, pages.offset);
             changed.extend(pages.bytes);
@@ -289,10 +291,10 @@ fn many_elements_are_added_at_the_end_without_keeping_them_in_memory() {
     for page_size in [1024, 4096, 65536] {
         for (before, max_elements) in [(0, 9), (1, 9), (60, 2), (500, 1000)] {
             for added in [0, 1, 3, 500, 3000] {
-                let options = Options {
+                let options = BoltFileOptions {
                     page_size,
                     max_elements,
-                    ..Options::default()
+                    ..BoltFileOptions::default()
                 };
                 let file = bolt_file::write(&etcd_tree(before), &options);
                 // Some are longer than a page.

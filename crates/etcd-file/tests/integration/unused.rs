@@ -1,10 +1,10 @@
 //! Tests that the unused pages of a database are found correctly and with few reads.
 
 use etcd_file::ReadAt;
-use etcd_file::bolt::{Bolt, unused_blocks, unused_blocks_with_few_reads};
+use etcd_file::bolt::{BoltFile, unused_blocks, unused_blocks_sequential};
 use std::cell::Cell;
-use test_support::bolt_file::{Node, Options, values, write};
-use test_support::etcd_content::Store;
+use test_support::bolt_file::{BoltFileOptions, BoltNode, values, write};
+use test_support::etcd_content::MvccModel;
 
 /// A file that counts how often it is read.
 struct Counted(Vec<u8>, Cell<usize>);
@@ -21,8 +21,8 @@ impl ReadAt for Counted {
 }
 
 #[test]
-fn the_unused_pages_are_found_without_a_request_to_the_disk_for_each_page() {
-    let mut store = Store::default();
+fn unused_pages_are_found_with_few_reads() {
+    let mut store = MvccModel::default();
     for number in 0..2000usize {
         // Some values are longer than a single read.
         let bytes = if number % 500 == 7 {
@@ -33,18 +33,18 @@ fn the_unused_pages_are_found_without_a_request_to_the_disk_for_each_page() {
         store.put(&number.to_be_bytes(), &vec![2; bytes]);
     }
     for page_size in [1024, 4096, 65536] {
-        let options = Options {
+        let options = BoltFileOptions {
             page_size,
             max_elements: 30,
             unused_pages: 3,
-            ..Options::default()
+            ..BoltFileOptions::default()
         };
         let file = Counted(write(&store.database(), &options), Cell::new(0));
-        let bolt = Bolt::open(&file).unwrap();
+        let bolt = BoltFile::open(&file).unwrap();
         file.1.set(0);
         let expected = unused_blocks(&bolt, 4096).unwrap();
         let page_by_page = file.1.replace(0);
-        assert_eq!(unused_blocks_with_few_reads(&bolt, 4096).unwrap(), expected);
+        assert_eq!(unused_blocks_sequential(&bolt, 4096).unwrap(), expected);
         assert!(
             file.1.get() * 2 < page_by_page,
             "{:?} {page_by_page}",
@@ -54,18 +54,18 @@ fn the_unused_pages_are_found_without_a_request_to_the_disk_for_each_page() {
 }
 
 #[test]
-fn the_pages_of_a_bucket_in_a_bucket_are_in_use_and_a_free_leaf_is_not() {
+fn nested_buckets_are_in_use_and_a_free_leaf_is_not() {
     for (big_endian, inline) in [(false, false), (false, true), (true, false)] {
         let large = || values((0..40u8).map(|key| ([key], vec![key; 900])));
-        let inner = [("a", Node::Value(vec![1])), ("b", large())];
-        let inner = Node::Bucket(inner.map(|(key, node)| (key.into(), node)).into());
+        let inner = [("a", BoltNode::Value(vec![1])), ("b", large())];
+        let inner = BoltNode::Bucket(inner.map(|(key, node)| (key.into(), node)).into());
         let tree = [("inner", inner), ("small", values([("k", "v")]))];
-        let options = Options {
+        let options = BoltFileOptions {
             big_endian,
             inline,
             max_elements: 6,
             unused_pages: 1,
-            ..Options::default()
+            ..BoltFileOptions::default()
         };
         let mut file = write(&tree.map(|(key, node)| (key.into(), node)).into(), &options);
         // The last page is free, and looks like the first leaf.
@@ -77,7 +77,7 @@ fn the_pages_of_a_bucket_in_a_bucket_are_in_use_and_a_free_leaf_is_not() {
             false => id.to_le_bytes(),
         };
         file[last..last + 8].copy_from_slice(&id);
-        let unused = unused_blocks_with_few_reads(&Bolt::open(&file).unwrap(), 4096).unwrap();
+        let unused = unused_blocks_sequential(&BoltFile::open(&file).unwrap(), 4096).unwrap();
         let unused: Vec<_> = unused.iter().map(|one| (one.start, one.end)).collect();
         assert_eq!(unused, [(last as u64, file.len() as u64)]);
     }

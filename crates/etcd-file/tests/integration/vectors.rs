@@ -1,43 +1,43 @@
 //! Tests that hashes and findings match the published test vectors of etcd and bbolt, and that
 //! inconsistent content is reported.
 
-use etcd_file::bolt::Bolt;
-use etcd_file::check::{Checked, Origin, check};
+use etcd_file::bolt::BoltFile;
+use etcd_file::check::{CheckReport, FileOrigin, check};
 use etcd_file::finding::Severity;
 use etcd_file::mvcc::hash_kv;
 use etcd_file::{ReadAt, Scratch};
 use std::ops::ControlFlow;
-use test_support::bolt_file::{Node, Options, Tree, values, write};
-use test_support::etcd_content::{Store, key_value, main_revision, revision, set, tombstone};
+use test_support::bolt_file::{BoltFileOptions, BoltNode, BoltTree, values, write};
+use test_support::etcd_content::{MvccModel, key_value, main_revision, revision, set, tombstone};
 
 fn scratch() -> std::io::Result<Box<dyn Scratch>> {
     Ok(Box::new(Vec::<u8>::new()))
 }
 
-fn checked(file: &dyn ReadAt) -> Checked {
-    check(file, Origin::Database, &scratch, &mut |_| {
+fn checked(file: &dyn ReadAt) -> CheckReport {
+    check(file, FileOrigin::Database, &scratch, &mut |_| {
         ControlFlow::Continue(())
     })
     .unwrap()
 }
 
-fn errors(checked: &Checked) -> Vec<String> {
+fn errors(checked: &CheckReport) -> Vec<String> {
     checked
         .structure
-        .of(Severity::Error)
-        .chain(checked.content.of(Severity::Error))
+        .with_severity(Severity::Error)
+        .chain(checked.content.with_severity(Severity::Error))
         .map(ToString::to_string)
         .collect()
 }
 
 #[test]
-fn status_hash_of_a_fresh_server_after_ten_puts_is_the_one_that_etcdutl_expects() {
+fn status_hash_matches_etcdutl() {
     for (version, hash) in [
         ("3.6.0", 0x6213_2b4d),
         ("3.7.0", 0xe7a6_e44b),
         ("3.8.0", 0x4b84_b1be),
     ] {
-        let mut store = Store::default();
+        let mut store = MvccModel::default();
         for key in 0..10 {
             store.put(key.to_string().as_bytes(), &[0; 100]);
         }
@@ -58,7 +58,7 @@ fn status_hash_of_a_fresh_server_after_ten_puts_is_the_one_that_etcdutl_expects(
         set(&mut tree, "meta", "consistent_index", 14u64.to_be_bytes());
         set(&mut tree, "meta", "storageVersion", version);
         set(&mut tree, "meta", "term", 2u64.to_be_bytes());
-        let file = write(&tree, &Options::default());
+        let file = write(&tree, &BoltFileOptions::default());
         let checked = checked(&file);
         assert_eq!(errors(&checked), [""; 0]);
         let summary = checked.summary.unwrap();
@@ -132,15 +132,15 @@ const HASHES_AT_LAST_REVISION: [(u32, i64, i64); 19] = [
 ];
 
 /// The hash that a member has when it reaches this revision.
-fn hash_kv_of(store: &Store, revision: i64, compact_revision: i64) -> u32 {
+fn hash_kv_of(store: &MvccModel, revision: i64, compact_revision: i64) -> u32 {
     let mut store = store.clone();
     store
         .records
         .retain(|raw, _| main_revision(raw) <= revision);
-    let file = write(&store.database(), &Options::default());
+    let file = write(&store.database(), &BoltFileOptions::default());
     let summary = checked(&file).summary.unwrap();
     assert_eq!(summary.current_revision, revision);
-    let bolt = Bolt::open(&file).unwrap();
+    let bolt = BoltFile::open(&file).unwrap();
     hash_kv(&bolt, &summary, compact_revision, &mut |_| {
         ControlFlow::Continue(())
     })
@@ -151,7 +151,7 @@ fn hash_kv_of(store: &Store, revision: i64, compact_revision: i64) -> u32 {
 fn hash_kv_equals_all_published_values_before_and_after_compaction() {
     for table in [HASHES_BY_REVISION, HASHES_AT_LAST_REVISION] {
         for compacts in [false, true] {
-            let mut store = Store::default();
+            let mut store = MvccModel::default();
             let mut start = 0;
             for (index, (hash, compact_revision, revision)) in table.into_iter().enumerate() {
                 let count = if index + 1 == table.len() { 1210 } else { 71 };
@@ -173,9 +173,9 @@ fn hash_kv_equals_all_published_values_before_and_after_compaction() {
 }
 
 #[test]
-fn a_free_list_with_a_page_twice_and_a_page_nobody_has_is_told_as_bbolt_tells_it() {
+fn free_list_errors_match_bbolt() {
     // The shape of etcd's corrupted_backup.db: free list [3, 3] on page 3, page 4 lost.
-    let buckets: Tree = [
+    let buckets: BoltTree = [
         "alarm",
         "auth",
         "authRoles",
@@ -190,16 +190,16 @@ fn a_free_list_with_a_page_twice_and_a_page_nobody_has_is_told_as_bbolt_tells_it
     .into_iter()
     .map(|name| (name.into(), values([("k", "v")])))
     .collect();
-    let options = Options {
+    let options = BoltFileOptions {
         freelist: Some(vec![3, 3]),
         unused_pages: 1,
-        ..Options::default()
+        ..BoltFileOptions::default()
     };
     let file = write(&buckets, &options);
     let checked = checked(&file);
     let structure: Vec<_> = checked
         .structure
-        .of(Severity::Error)
+        .with_severity(Severity::Error)
         .map(ToString::to_string)
         .collect();
     assert_eq!(
@@ -213,8 +213,8 @@ fn a_free_list_with_a_page_twice_and_a_page_nobody_has_is_told_as_bbolt_tells_it
 }
 
 #[test]
-fn the_marker_of_a_revision_bump_is_no_damage_and_counts_as_one_key() {
-    let mut store = Store::default();
+fn revision_bump_marker_is_valid_and_counts_as_a_key() {
+    let mut store = MvccModel::default();
     store.put(b"a", b"1");
     store.delete(b"a");
     store.put(b"a", b"2");
@@ -226,7 +226,7 @@ fn the_marker_of_a_revision_bump_is_no_damage_and_counts_as_one_key() {
         "scheduledCompactRev",
         revision(1_000_004, 0),
     );
-    let checked = checked(&write(&tree, &Options::default()));
+    let checked = checked(&write(&tree, &BoltFileOptions::default()));
     assert_eq!(errors(&checked), [""; 0]);
     let summary = checked.summary.unwrap();
     assert_eq!(summary.live_keys, 2);
@@ -235,7 +235,7 @@ fn the_marker_of_a_revision_bump_is_no_damage_and_counts_as_one_key() {
 }
 
 #[test]
-fn records_that_do_not_follow_from_one_another_are_told() {
+fn inconsistent_records_are_reported() {
     type Record = (Vec<u8>, Vec<u8>);
     let put = |main, create, version| -> Record {
         (
@@ -284,11 +284,11 @@ fn records_that_do_not_follow_from_one_another_are_told() {
             Some("missing field number"),
         ),
     ] {
-        let mut tree = Store::default().database();
+        let mut tree = MvccModel::default().database();
         for (key, value) in records {
             set(&mut tree, "key", key, value);
         }
-        let checked = checked(&write(&tree, &Options::default()));
+        let checked = checked(&write(&tree, &BoltFileOptions::default()));
         let found = errors(&checked);
         match told {
             None => assert_eq!(found, [""; 0]),
@@ -302,16 +302,16 @@ fn records_that_do_not_follow_from_one_another_are_told() {
 
 #[test]
 fn a_key_attached_to_a_lease_that_does_not_exist_is_a_warning() {
-    let mut store = Store::default();
+    let mut store = MvccModel::default();
     store.put_with_lease(b"a", b"1", 0x1234);
     store.put_with_lease(b"b", b"1", 0x77);
     let mut tree = store.database();
     set(&mut tree, "lease", 0x77u64.to_be_bytes(), "\x08\x77");
-    let checked = checked(&write(&tree, &Options::default()));
+    let checked = checked(&write(&tree, &BoltFileOptions::default()));
     assert_eq!(errors(&checked), [""; 0]);
     let warnings: Vec<_> = checked
         .content
-        .of(Severity::Warning)
+        .with_severity(Severity::Warning)
         .map(ToString::to_string)
         .collect();
     assert_eq!(
@@ -323,13 +323,13 @@ fn a_key_attached_to_a_lease_that_does_not_exist_is_a_warning() {
 }
 
 #[test]
-fn what_etcd_needs_and_is_not_there_is_told() {
-    let checked_tree = |change: &dyn Fn(&mut Tree)| {
-        let mut tree = Store::default().database();
+fn missing_or_invalid_required_data_is_reported() {
+    let checked_tree = |change: &dyn Fn(&mut BoltTree)| {
+        let mut tree = MvccModel::default().database();
         change(&mut tree);
-        errors(&checked(&write(&tree, &Options::default()))).join("; ")
+        errors(&checked(&write(&tree, &BoltFileOptions::default()))).join("; ")
     };
-    let remove = |name: &'static str| move |tree: &mut Tree| drop(tree.remove(name.as_bytes()));
+    let remove = |name: &'static str| move |tree: &mut BoltTree| drop(tree.remove(name.as_bytes()));
     assert!(checked_tree(&remove("key")).contains("bucket \"key\" is missing"));
     assert!(checked_tree(&remove("meta")).contains("bucket \"meta\" is missing"));
     assert_eq!(checked_tree(&remove("cluster")), "");
@@ -352,7 +352,7 @@ fn what_etcd_needs_and_is_not_there_is_told() {
     assert!(checked_tree(&|tree| set(tree, "members", "ab", "{")).contains("invalid JSON"));
     assert!(
         checked_tree(&|tree| {
-            tree.insert(b"loose".to_vec(), Node::Value(b"value".to_vec()));
+            tree.insert(b"loose".to_vec(), BoltNode::Value(b"value".to_vec()));
         })
         .contains("expected a bucket, found a value")
     );

@@ -4,22 +4,22 @@
 //! starts only if no other member is being defragmented. An overlap would therefore require both
 //! clock skew and simultaneous starts.
 
-use super::facts::{Facts, Serving, can_win};
-use super::refusal::{Refusal, is_before, of_state};
-use super::steps::{Done, Pause, next_leader};
+use super::facts::{ClusterSpace, MemberSpaceStatus, has_reclaimable_space};
+use super::refusal::{ReclaimRefusal, cluster_refusals, predates_patches};
+use super::steps::{PauseEstimate, ReclaimProgress, next_leader};
 use jiff::Timestamp;
 use policy::quota::thresholds::is_nearly_full;
 use text::escape::size;
 
 /// etcd's default quota.
-const USUAL_QUOTA_BYTES: u64 = 2 << 30;
+const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
 /// Controllers exit if their API server is unresponsive for longer, and with kubeadm each API
 /// server talks only to its local member.
 const MAX_PAUSE_S: u64 = 10;
 
 /// The backup server's next action for its local member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Turn {
+pub enum AutoDefragAction {
     /// Defragmentation is unnecessary, or an administrator must act.
     None,
     /// Transfer leadership first, so that clients keep their leases.
@@ -32,9 +32,9 @@ pub enum Turn {
 
 /// A condition that blocks a needed automatic defragmentation.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Obstacle {
+pub enum AutoDefragBlocker {
     #[error(transparent)]
-    Refused(#[from] Refusal),
+    Refused(#[from] ReclaimRefusal),
     #[error(
         "cannot tell whether a snapshot is in progress. Defragmenting during a snapshot would \
          stall the member. Make sure that etcd metrics are enabled, and upgrade etcd if it is \
@@ -66,70 +66,76 @@ pub enum Obstacle {
     OldVersion { version: String },
 }
 
-impl Obstacle {
+impl AutoDefragBlocker {
     /// Returns whether the condition may clear by itself within seconds.
     #[must_use]
-    pub fn can_pass(&self) -> bool {
-        matches!(self, Obstacle::Refused(refusal) if refusal.can_pass() && !refusal.is_restart())
+    pub fn is_transient(&self) -> bool {
+        matches!(self, AutoDefragBlocker::Refused(refusal) if refusal.is_transient() && !refusal.is_restart())
     }
 }
 
-fn is_worth_it(serving: &Serving) -> bool {
-    let quota = serving.quota_bytes.unwrap_or(USUAL_QUOTA_BYTES);
-    is_nearly_full(serving.size_bytes, quota) && can_win(serving.size_bytes, serving.in_use_bytes)
+fn needs_defrag(serving: &MemberSpaceStatus) -> bool {
+    let quota = serving.quota_bytes.unwrap_or(DEFAULT_QUOTA_BYTES);
+    is_nearly_full(serving.size_bytes, quota)
+        && has_reclaimable_space(serving.size_bytes, serving.in_use_bytes)
 }
 
 /// Returns the next action for the local member, or everything that blocks a needed
 /// defragmentation. `reserve_bytes` must remain free on its disk.
-pub fn own_turn(facts: &Facts, reserve_bytes: u64) -> Result<Turn, Vec<Obstacle>> {
-    let own = facts.serving().find(|(member, _)| member.is_here);
+pub fn plan_auto_defrag(
+    facts: &ClusterSpace,
+    reserve_bytes: u64,
+) -> Result<AutoDefragAction, Vec<AutoDefragBlocker>> {
+    let own = facts
+        .responding_members()
+        .find(|(member, _)| member.is_here);
     // A full etcd needs compaction, which is an administrator's decision.
-    let own = own.filter(|(_, serving)| !facts.is_out_of_space() && is_worth_it(serving));
+    let own = own.filter(|(_, serving)| !facts.is_out_of_space() && needs_defrag(serving));
     let Some((member, serving)) = own else {
-        return Ok(Turn::None);
+        return Ok(AutoDefragAction::None);
     };
-    let refusals = of_state(facts, &Done::default()).into_iter();
-    let unknown = |refusal: &Refusal| matches!(refusal, Refusal::UnknownQuota { .. });
+    let refusals = cluster_refusals(facts, &ReclaimProgress::default()).into_iter();
+    let unknown = |refusal: &ReclaimRefusal| matches!(refusal, ReclaimRefusal::UnknownQuota { .. });
     let mut obstacles: Vec<_> = refusals
         .filter(|refusal| !unknown(refusal))
-        .map(Obstacle::Refused)
+        .map(AutoDefragBlocker::Refused)
         .collect();
     if serving.is_unmonitored {
-        obstacles.push(Obstacle::Unmonitored);
+        obstacles.push(AutoDefragBlocker::Unmonitored);
     }
     if facts.loopback_only().next().is_some() {
-        obstacles.push(Obstacle::LoopbackOnly);
+        obstacles.push(AutoDefragBlocker::LoopbackOnly);
     }
-    let needed_bytes = facts.remaining_bytes(serving);
+    let needed_bytes = facts.size_after_defrag(serving);
     let free_bytes = serving.free_disk_bytes.unwrap_or_default();
     if free_bytes < needed_bytes.saturating_add(reserve_bytes) {
-        obstacles.push(Obstacle::LittleRoom { needed_bytes });
+        obstacles.push(AutoDefragBlocker::LittleRoom { needed_bytes });
     }
-    let longest_s = Pause::of(needed_bytes).longest_s;
+    let longest_s = PauseEstimate::for_size(needed_bytes).longest_s;
     if longest_s > MAX_PAUSE_S {
-        obstacles.push(Obstacle::TooLong { longest_s });
+        obstacles.push(AutoDefragBlocker::TooLong { longest_s });
     }
     // The first fixed releases (etcd-io/etcd: `CHANGELOG`).
-    if is_before(&serving.version, [38, 23, 5]) {
+    if predates_patches(&serving.version, [38, 23, 5]) {
         let version = serving.version.clone();
-        obstacles.push(Obstacle::OldVersion { version });
+        obstacles.push(AutoDefragBlocker::OldVersion { version });
     }
     if !obstacles.is_empty() {
         return Err(obstacles);
     }
     Ok(match next_leader(facts, member.id) {
-        Some(next) if serving.is_leader => Turn::MoveLeader {
+        Some(next) if serving.is_leader => AutoDefragAction::MoveLeader {
             from: member.id,
             to: next.id,
         },
-        _ => Turn::Defragment,
+        _ => AutoDefragAction::Defragment,
     })
 }
 
 /// Returns whether member `own` may start now. Members take turns in slots of `part_s` seconds, and
 /// may start only in the first half of their slot.
 #[must_use]
-pub fn is_own_time(members: &[u64], own: u64, part_s: u32, now: Timestamp) -> bool {
+pub fn is_in_defrag_slot(members: &[u64], own: u64, part_s: u32, now: Timestamp) -> bool {
     let mut order = members.to_vec();
     order.sort_unstable();
     order.dedup();

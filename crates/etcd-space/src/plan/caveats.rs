@@ -1,7 +1,7 @@
 //! Lists the risks that cannot be checked from this node, for the user to review before confirming.
 
-use super::facts::Facts;
-use super::steps::Step;
+use super::facts::ClusterSpace;
+use super::steps::ReclaimStep;
 use platform::Platform;
 
 /// RKE2 probes `/health?serializable=true` without `exclude=NOSPACE` (rancher/rke2:
@@ -14,23 +14,23 @@ pub(super) const RKE2_PROBES: &str = "While the NOSPACE alarm is active, etcd's 
 
 /// Returns the caveats for `steps`, each without a final period.
 #[must_use]
-pub fn caveats(facts: &Facts, steps: &[Step]) -> Vec<String> {
+pub fn caveats(facts: &ClusterSpace, steps: &[ReclaimStep]) -> Vec<String> {
     let is_defragmented = |member| {
         let mut steps = steps.iter();
-        steps.any(|step| matches!(step, Step::Defragment { id, .. } if *id == member))
+        steps.any(|step| matches!(step, ReclaimStep::Defragment { id, .. } if *id == member))
     };
     let mut unmonitored = Vec::new();
     let mut assumed = Vec::new();
-    for (member, serving) in facts.serving() {
+    for (member, serving) in facts.responding_members() {
         if serving.is_unmonitored && is_defragmented(member.id) {
-            unmonitored.push(facts.name_of(member.id));
+            unmonitored.push(facts.member_name(member.id));
         }
         if serving.is_quota_assumed {
-            assumed.push(facts.name_of(member.id));
+            assumed.push(facts.member_name(member.id));
         }
     }
     let unreachable = facts.loopback_only();
-    let unreachable: Vec<_> = unreachable.map(|one| facts.name_of(one.id)).collect();
+    let unreachable: Vec<_> = unreachable.map(|one| facts.member_name(one.id)).collect();
 
     let mut caveats = Vec::new();
     if !unmonitored.is_empty() {

@@ -5,7 +5,7 @@
 
 /// A resource type that is safe to delete in bulk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Deletion {
+pub struct DeletableResource {
     /// Empty for the core API group.
     pub group: &'static str,
     pub plural: &'static str,
@@ -15,7 +15,7 @@ pub struct Deletion {
     pub comes_back: bool,
 }
 
-struct Group {
+struct DeletableGroup {
     name: &'static str,
     plurals: &'static [&'static str],
     writer: Option<(&'static str, &'static str)>,
@@ -30,18 +30,18 @@ const TRIVY: Option<(&str, &str)> = Some((
     "kubectl -n trivy-system scale deployment trivy-operator --replicas=0",
 ));
 
-const GROUPS: [Group; 5] = [
-    Group {
+const GROUPS: [DeletableGroup; 5] = [
+    DeletableGroup {
         name: "wgpolicyk8s.io",
         plurals: &["policyreports", "clusterpolicyreports"],
         writer: KYVERNO,
     },
-    Group {
+    DeletableGroup {
         name: "reports.kyverno.io",
         plurals: &["ephemeralreports", "clusterephemeralreports"],
         writer: KYVERNO,
     },
-    Group {
+    DeletableGroup {
         name: "kyverno.io",
         plurals: &[
             "admissionreports",
@@ -52,7 +52,7 @@ const GROUPS: [Group; 5] = [
         writer: KYVERNO,
     },
     // `clustercompliancereports` is omitted because it holds configuration.
-    Group {
+    DeletableGroup {
         name: "aquasecurity.github.io",
         plurals: &[
             "vulnerabilityreports",
@@ -69,7 +69,7 @@ const GROUPS: [Group; 5] = [
         ],
         writer: TRIVY,
     },
-    Group {
+    DeletableGroup {
         name: "",
         plurals: &["events"],
         writer: None,
@@ -79,7 +79,7 @@ const GROUPS: [Group; 5] = [
 /// The reason why a resource type cannot be deleted in bulk.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum Stays {
+pub enum DeletionRefusal {
     #[error(
         "cannot delete {0} while etcd is full, because Kubernetes must update these objects \
          before removing them. Delete them with kubectl once etcd accepts writes again"
@@ -97,8 +97,8 @@ pub enum Stays {
 }
 
 /// Deleting these requires a write, which a full etcd rejects.
-const LATER: [&str; 3] = ["pods", "namespaces", "persistentvolumeclaims"];
-const NEVER: [&str; 9] = [
+const NEEDS_WRITE_TO_DELETE: [&str; 3] = ["pods", "namespaces", "persistentvolumeclaims"];
+const NEVER_DELETE: [&str; 9] = [
     "persistentvolumes",
     "nodes",
     "leases",
@@ -112,7 +112,7 @@ const NEVER: [&str; 9] = [
 
 /// Checks that a resource type is safe to delete in bulk. Accepts kubectl's form
 /// (`policyreports.wgpolicyk8s.io`) or the usage table's (`wgpolicyk8s.io/policyreports`).
-pub fn deletion(kind: &str) -> Result<Deletion, Stays> {
+pub fn check_deletable(kind: &str) -> Result<DeletableResource, DeletionRefusal> {
     let kind = kind.trim().to_lowercase();
     let (group, plural) = match kind.split_once('/') {
         Some((group, plural)) => (group, plural),
@@ -128,7 +128,7 @@ pub fn deletion(kind: &str) -> Result<Deletion, Stays> {
     };
     let found = GROUPS.iter().find_map(|known| {
         let plural = known.plurals.iter().find(|known| **known == plural)?;
-        (known.name == group).then_some(Deletion {
+        (known.name == group).then_some(DeletableResource {
             group: known.name,
             plural,
             writer: known.writer,
@@ -141,15 +141,15 @@ pub fn deletion(kind: &str) -> Result<Deletion, Stays> {
     };
     found.ok_or_else(|| {
         let is_in = |all: &[&str]| all.contains(&name.as_str());
-        match (is_in(&LATER), is_in(&NEVER)) {
-            (true, _) => Stays::Later(name),
-            (_, true) => Stays::Never(name),
-            _ => Stays::Unknown(name),
+        match (is_in(&NEEDS_WRITE_TO_DELETE), is_in(&NEVER_DELETE)) {
+            (true, _) => DeletionRefusal::Later(name),
+            (_, true) => DeletionRefusal::Never(name),
+            _ => DeletionRefusal::Unknown(name),
         }
     })
 }
 
-impl Deletion {
+impl DeletableResource {
     /// Returns the resource name in kubectl's form.
     #[must_use]
     pub fn kind(&self) -> String {
@@ -163,10 +163,10 @@ impl Deletion {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use policy::quota::advice::advice;
+    use policy::quota::advice::cleanup_advice;
 
     #[test]
-    fn a_kind_is_meant_by_its_name_in_kubectl_and_in_the_table() {
+    fn accepts_kubectl_and_usage_table_names() {
         for (names, kind) in [
             (
                 [
@@ -178,13 +178,13 @@ mod tests {
             (["events", "events.events.k8s.io"], "events"),
         ] {
             for name in names {
-                assert_eq!(deletion(name).unwrap().kind(), kind, "{name}");
+                assert_eq!(check_deletable(name).unwrap().kind(), kind, "{name}");
             }
         }
     }
 
     #[test]
-    fn what_holds_the_cluster_or_its_data_stays() {
+    fn refuses_critical_and_unknown_resources() {
         for (kind, told) in [
             ("pods", "while etcd is full"),
             ("namespaces", "while etcd is full"),
@@ -206,20 +206,20 @@ mod tests {
             ("", "not known to be safe"),
             ("../events", "not known to be safe"),
         ] {
-            let problem = deletion(kind).unwrap_err().to_string();
+            let problem = check_deletable(kind).unwrap_err().to_string();
             assert!(problem.contains(told), "{kind}: {problem}");
         }
     }
 
     #[test]
-    fn each_kind_that_can_be_deleted_has_advice_in_the_table() {
+    fn every_deletable_resource_has_advice() {
         for group in &GROUPS {
             for plural in group.plurals {
                 let resource = match group.name {
                     "" => (*plural).to_string(),
                     name => format!("{name}/{plural}"),
                 };
-                assert!(advice(&resource).is_some(), "{resource}");
+                assert!(cleanup_advice(&resource).is_some(), "{resource}");
             }
         }
     }

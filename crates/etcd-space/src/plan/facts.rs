@@ -6,11 +6,11 @@ use policy::quota::thresholds::{is_full, is_nearly_full};
 use serde::{Deserialize, Serialize};
 
 /// The minimum share of the file that defragmentation must free to be worthwhile.
-const MIN_PERCENT_WON: u128 = 10;
+const MIN_RECLAIMED_PERCENT: u128 = 10;
 
 /// A cluster's space usage and health at one point in time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Facts {
+pub struct ClusterSpace {
     #[serde(with = "hexadecimal")]
     pub cluster_id: u64,
     pub platform: Platform,
@@ -19,15 +19,15 @@ pub struct Facts {
     /// The revision agreed by a quorum, or `None` without a quorum.
     pub revision: Option<i64>,
     /// Empty without a quorum, because alarms cannot be read then.
-    pub alarms: Vec<Alarm>,
-    pub members: Vec<Member>,
+    pub alarms: Vec<EtcdAlarm>,
+    pub members: Vec<MemberSpace>,
     /// The live data, as measured in the newest verified backup.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub live: Option<Live>,
+    pub live: Option<LiveDataSize>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Alarm {
+pub struct EtcdAlarm {
     /// The member that raised the alarm. It may have left the cluster since.
     #[serde(with = "hexadecimal")]
     pub member_id: u64,
@@ -36,31 +36,31 @@ pub struct Alarm {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Member {
+pub struct MemberSpace {
     #[serde(with = "hexadecimal")]
     pub id: u64,
     pub name: String,
     /// Whether this is the local member.
     pub is_here: bool,
     #[serde(flatten)]
-    pub state: State,
+    pub state: MemberAvailability,
 }
 
 /// A member's status, or the reason why it is unavailable.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
-pub enum State {
-    Serves(Serving),
+pub enum MemberAvailability {
+    Serves(MemberSpaceStatus),
     Away {
         problem: String,
         #[serde(skip)]
-        absence: Absence,
+        absence: AbsenceReason,
     },
 }
 
 /// The likely reason why a member does not respond.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Absence {
+pub enum AbsenceReason {
     /// Unknown: it may be healthy but slow or unreachable from here.
     #[default]
     Silent,
@@ -77,7 +77,7 @@ pub enum Absence {
 
 /// The status reported by a responding member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Serving {
+pub struct MemberSpaceStatus {
     pub endpoint: String,
     pub version: String,
     /// The database size, including free pages.
@@ -104,7 +104,7 @@ pub struct Serving {
 
 /// The size of the newest version of every key, which compaction cannot remove.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Live {
+pub struct LiveDataSize {
     pub keys: u64,
     /// The total size of keys and values.
     pub bytes: u64,
@@ -128,7 +128,7 @@ mod hexadecimal {
     }
 }
 
-impl Facts {
+impl ClusterSpace {
     /// Returns whether a NOSPACE alarm is active.
     #[must_use]
     pub fn is_out_of_space(&self) -> bool {
@@ -136,17 +136,17 @@ impl Facts {
     }
 
     /// Returns the responding members.
-    pub fn serving(&self) -> impl Iterator<Item = (&Member, &Serving)> {
+    pub fn responding_members(&self) -> impl Iterator<Item = (&MemberSpace, &MemberSpaceStatus)> {
         self.members
             .iter()
             .filter_map(|member| match &member.state {
-                State::Serves(serving) => Some((member, serving)),
-                State::Away { .. } => None,
+                MemberAvailability::Serves(serving) => Some((member, serving)),
+                MemberAvailability::Away { .. } => None,
             })
     }
 
     /// Returns the members that are reachable only from their own nodes.
-    pub fn loopback_only(&self) -> impl Iterator<Item = &Member> {
+    pub fn loopback_only(&self) -> impl Iterator<Item = &MemberSpace> {
         self.members
             .iter()
             .filter(|member| member.is_loopback_only())
@@ -163,33 +163,34 @@ impl Facts {
     /// Returns whether any responding member is nearly full.
     #[must_use]
     pub fn is_nearly_full(&self) -> bool {
-        self.serving().any(|(_, serving)| serving.is_nearly_full())
+        self.responding_members()
+            .any(|(_, serving)| serving.is_nearly_full())
     }
 
     /// Returns whether live data alone fills etcd.
     #[must_use]
     pub fn is_full_of_objects(&self) -> bool {
-        self.objects_reach(is_full)
+        self.live_data_reaches(is_full)
     }
 
     /// Returns whether live data alone nearly fills etcd.
     #[must_use]
     pub fn is_nearly_full_of_objects(&self) -> bool {
-        self.objects_reach(is_nearly_full)
+        self.live_data_reaches(is_nearly_full)
     }
 
-    fn objects_reach(&self, limit: fn(u64, u64) -> bool) -> bool {
+    fn live_data_reaches(&self, limit: fn(u64, u64) -> bool) -> bool {
         // Add 5% for partially filled pages.
         let bytes = self.live.map_or(0, |live| live.bytes + live.bytes / 20);
         let mut quotas = self
-            .serving()
+            .responding_members()
             .filter_map(|(_, serving)| serving.quota_bytes);
         quotas.any(|quota| limit(bytes, quota))
     }
 
     /// Returns an upper bound for a member's database size after compaction and defragmentation.
     #[must_use]
-    pub fn remaining_bytes(&self, member: &Serving) -> u64 {
+    pub fn size_after_defrag(&self, member: &MemberSpaceStatus) -> u64 {
         // An outdated backup may greatly underestimate the live data.
         let live = self.live.filter(|live| live.is_current || live.is_limit);
         let live = live.map_or(u64::MAX, |live| live.database_bytes());
@@ -198,7 +199,7 @@ impl Facts {
 
     /// Returns whether a member must be defragmented. Once one member has reached its quota, the
     /// others are usually close to theirs.
-    pub(super) fn is_to_shrink(&self, member: &Serving) -> bool {
+    pub(super) fn must_defragment(&self, member: &MemberSpaceStatus) -> bool {
         let is_next = || {
             let is_half_full = member
                 .quota_bytes
@@ -214,31 +215,34 @@ impl Facts {
     }
 
     /// Returns whether a member is nearly full, unless a backup shows that little can be freed.
-    pub(super) fn is_worth_shrinking(&self, member: &Serving) -> bool {
+    pub(super) fn is_worth_defragmenting(&self, member: &MemberSpaceStatus) -> bool {
         let live = self.live.filter(|live| live.is_current || live.is_limit);
-        member.is_nearly_full() && live.is_none_or(|live| can_win(member.size_bytes, live.bytes))
+        member.is_nearly_full()
+            && live.is_none_or(|live| has_reclaimable_space(member.size_bytes, live.bytes))
     }
 
     /// Returns a member's name, or its hexadecimal ID if it has none.
     #[must_use]
-    pub fn name_of(&self, id: u64) -> String {
+    pub fn member_name(&self, id: u64) -> String {
         let member = self.members.iter().find(|member| member.id == id);
-        let name = member.map(Member::name).filter(|name| !name.is_empty());
+        let name = member
+            .map(MemberSpace::name)
+            .filter(|name| !name.is_empty());
         name.map_or_else(|| format!("{id:x}"), str::to_string)
     }
 }
 
-impl Member {
+impl MemberSpace {
     fn name(&self) -> &str {
         &self.name
     }
 
     pub(super) fn is_loopback_only(&self) -> bool {
-        matches!(self.state, State::Away { absence, .. } if absence == Absence::LoopbackOnly)
+        matches!(self.state, MemberAvailability::Away { absence, .. } if absence == AbsenceReason::LoopbackOnly)
     }
 }
 
-impl Serving {
+impl MemberSpaceStatus {
     /// Returns whether the database is too large to clear an alarm. An unknown quota is reported as
     /// a separate refusal.
     #[must_use]
@@ -256,21 +260,23 @@ impl Serving {
 
 /// Returns whether defragmentation would free a significant share of the file.
 #[must_use]
-pub fn can_win(size_bytes: u64, in_use_bytes: u64) -> bool {
+pub fn has_reclaimable_space(size_bytes: u64, in_use_bytes: u64) -> bool {
     let won = u128::from(size_bytes.saturating_sub(in_use_bytes));
-    won * 100 >= u128::from(size_bytes) * MIN_PERCENT_WON && won > 0
+    won * 100 >= u128::from(size_bytes) * MIN_RECLAIMED_PERCENT && won > 0
 }
 
-impl Live {
+impl LiveDataSize {
     /// Estimates the size of a database that holds only this data, allowing for partially filled
     /// pages and each record's 17-byte key, header and metadata.
     #[must_use]
     pub fn database_bytes(&self) -> u64 {
-        const OF_A_RECORD: u64 = 70;
-        const EMPTY: u64 = 128 << 10;
+        const RECORD_OVERHEAD_BYTES: u64 = 70;
+        const EMPTY_DATABASE_BYTES: u64 = 128 << 10;
         let records = self
             .bytes
-            .saturating_add(self.keys.saturating_mul(OF_A_RECORD));
-        records.saturating_add(records / 3).saturating_add(EMPTY)
+            .saturating_add(self.keys.saturating_mul(RECORD_OVERHEAD_BYTES));
+        records
+            .saturating_add(records / 3)
+            .saturating_add(EMPTY_DATABASE_BYTES)
     }
 }

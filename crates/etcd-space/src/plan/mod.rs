@@ -15,12 +15,15 @@ mod facts;
 mod refusal;
 mod steps;
 
-pub use auto_defrag::{Obstacle, Turn, is_own_time, own_turn};
+pub use auto_defrag::{AutoDefragAction, AutoDefragBlocker, is_in_defrag_slot, plan_auto_defrag};
 pub use caveats::caveats;
-pub use deletion::{Deletion, Stays, deletion};
-pub use facts::{Absence, Alarm, Facts, Live, Member, Serving, State, can_win};
-pub use refusal::{Limits, Refusal, refusals};
-pub use steps::{Done, Pause, Step, steps};
+pub use deletion::{DeletableResource, DeletionRefusal, check_deletable};
+pub use facts::{
+    AbsenceReason, ClusterSpace, EtcdAlarm, LiveDataSize, MemberAvailability, MemberSpace,
+    MemberSpaceStatus, has_reclaimable_space,
+};
+pub use refusal::{ReclaimLimits, ReclaimRefusal, refusals};
+pub use steps::{PauseEstimate, ReclaimProgress, ReclaimStep, remaining_steps};
 
 mod auto_defrag;
 #[cfg(test)]

@@ -1,8 +1,8 @@
 //! Checks the preconditions for freeing space, and explains how to meet them.
 
 use super::caveats::RKE2_PROBES;
-use super::facts::{Absence, Facts, Serving, State};
-use super::steps::{Done, Pause, Step, steps};
+use super::facts::{AbsenceReason, ClusterSpace, MemberAvailability, MemberSpaceStatus};
+use super::steps::{PauseEstimate, ReclaimProgress, ReclaimStep, remaining_steps};
 use platform::Platform;
 use policy::quota::thresholds::is_full;
 use text::escape::size;
@@ -10,7 +10,7 @@ use text::shell::ShellCommand;
 
 /// Safety limits set by the user.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Limits {
+pub struct ReclaimLimits {
     /// The longest time for which a member may be unresponsive.
     pub max_pause_s: u64,
     /// Whether the user has confirmed that the remote members have enough free disk space.
@@ -20,7 +20,7 @@ pub struct Limits {
 /// A reason why freeing space cannot proceed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum Refusal {
+pub enum ReclaimRefusal {
     #[error(
         "the cluster has no quorum. Start the stopped members first; if they cannot be \
          recovered, run `etcd-lifeboat cluster-restore`"
@@ -137,25 +137,25 @@ pub enum Refusal {
     },
 }
 
-impl Refusal {
+impl ReclaimRefusal {
     /// Returns whether the condition may clear by itself within seconds, as after a
     /// defragmentation.
     #[must_use]
-    pub fn can_pass(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         matches!(
             self,
-            Refusal::NoQuorum
-                | Refusal::Silent { .. }
-                | Refusal::Restarting { .. }
-                | Refusal::Behind { .. }
-                | Refusal::Defragments { .. }
+            ReclaimRefusal::NoQuorum
+                | ReclaimRefusal::Silent { .. }
+                | ReclaimRefusal::Restarting { .. }
+                | ReclaimRefusal::Behind { .. }
+                | ReclaimRefusal::Defragments { .. }
         )
     }
 
     /// Returns whether a member is waiting for the kubelet to restart it, which can take minutes.
     #[must_use]
     pub fn is_restart(&self) -> bool {
-        matches!(self, Refusal::Restarting { .. })
+        matches!(self, ReclaimRefusal::Restarting { .. })
     }
 
     /// Returns the refusal for a member that is not running. `may_be_full` is false if etcd is
@@ -168,10 +168,10 @@ impl Refusal {
         problem: String,
     ) -> Self {
         match platform {
-            Platform::Rke2 if may_be_full => Refusal::Restarting { member, problem },
+            Platform::Rke2 if may_be_full => ReclaimRefusal::Restarting { member, problem },
             // It can still be in back-off after an alarm, so its removal is never advised.
-            Platform::Rke2 => Refusal::Stopped { member, problem },
-            _ => Refusal::Away { member, problem },
+            Platform::Rke2 => ReclaimRefusal::Stopped { member, problem },
+            _ => ReclaimRefusal::Away { member, problem },
         }
     }
 
@@ -181,40 +181,47 @@ impl Refusal {
     pub fn forbids_deletion(&self) -> bool {
         matches!(
             self,
-            Refusal::NoQuorum
-                | Refusal::Corrupt { .. }
-                | Refusal::Away { .. }
-                | Refusal::Stopped { .. }
-                | Refusal::Restarting { .. }
-                | Refusal::Behind { .. }
-                | Refusal::Learner { .. }
-                | Refusal::Defragments { .. }
-                | Refusal::OldVersion { .. }
+            ReclaimRefusal::NoQuorum
+                | ReclaimRefusal::Corrupt { .. }
+                | ReclaimRefusal::Away { .. }
+                | ReclaimRefusal::Stopped { .. }
+                | ReclaimRefusal::Restarting { .. }
+                | ReclaimRefusal::Behind { .. }
+                | ReclaimRefusal::Learner { .. }
+                | ReclaimRefusal::Defragments { .. }
+                | ReclaimRefusal::OldVersion { .. }
         )
     }
 
     /// Returns whether only reducing the live data can help.
     #[must_use]
-    pub fn is_of_live_data(&self) -> bool {
-        matches!(self, Refusal::LiveData { .. } | Refusal::StillFull { .. })
+    pub fn is_caused_by_live_data(&self) -> bool {
+        matches!(
+            self,
+            ReclaimRefusal::LiveData { .. } | ReclaimRefusal::StillFull { .. }
+        )
     }
 }
 
 /// Returns everything that blocks the next step.
 #[must_use]
-pub fn refusals(facts: &Facts, done: &Done, limits: Limits) -> Vec<Refusal> {
-    let mut all = of_state(facts, done);
-    let steps = steps(facts, done);
+pub fn refusals(
+    facts: &ClusterSpace,
+    done: &ReclaimProgress,
+    limits: ReclaimLimits,
+) -> Vec<ReclaimRefusal> {
+    let mut all = cluster_refusals(facts, done);
+    let steps = remaining_steps(facts, done);
     if steps.is_empty() {
         let alarms = facts.alarms.iter().filter(|alarm| alarm.kind == "NOSPACE");
-        all.extend(alarms.map(|alarm| Refusal::AlarmElsewhere {
-            member: facts.name_of(alarm.member_id),
+        all.extend(alarms.map(|alarm| ReclaimRefusal::AlarmElsewhere {
+            member: facts.member_name(alarm.member_id),
         }));
     }
     // The size after defragmentation may be unknown until there is a current backup.
     if done.is_backed_up || facts.live.is_some_and(|live| live.is_current) {
         all.extend(steps.into_iter().find_map(|step| match step {
-            Step::Defragment { id, .. } => of_defragmentation(facts, id, limits),
+            ReclaimStep::Defragment { id, .. } => defrag_refusal(facts, id, limits),
             _ => None,
         }));
     }
@@ -222,92 +229,101 @@ pub fn refusals(facts: &Facts, done: &Done, limits: Limits) -> Vec<Refusal> {
 }
 
 /// Returns the refusals that block every step in this cluster state.
-pub(super) fn of_state(facts: &Facts, done: &Done) -> Vec<Refusal> {
+pub(super) fn cluster_refusals(
+    facts: &ClusterSpace,
+    done: &ReclaimProgress,
+) -> Vec<ReclaimRefusal> {
     let mut all = Vec::new();
     // OpenShift's operator neither compacts nor clears alarms, so defer to it only while etcd is
     // not full.
     if facts.platform == Platform::OpenShift && facts.defragments_itself && !facts.is_out_of_space()
     {
-        all.push(Refusal::OpenShift);
+        all.push(ReclaimRefusal::OpenShift);
     }
     if facts.revision.is_none() {
-        all.push(Refusal::NoQuorum);
+        all.push(ReclaimRefusal::NoQuorum);
     }
     let corrupt = facts.alarms.iter().filter(|alarm| alarm.kind != "NOSPACE");
-    all.extend(corrupt.map(|alarm| Refusal::Corrupt {
-        member: facts.name_of(alarm.member_id),
+    all.extend(corrupt.map(|alarm| ReclaimRefusal::Corrupt {
+        member: facts.member_name(alarm.member_id),
     }));
     // Alarms are unknown without a quorum.
     let may_be_full = facts.is_out_of_space() || facts.revision.is_none();
     for member in &facts.members {
-        let name = facts.name_of(member.id);
+        let name = facts.member_name(member.id);
         match &member.state {
-            State::Away { problem, absence } => {
+            MemberAvailability::Away { problem, absence } => {
                 let (member, problem) = (name, problem.clone());
                 all.push(match absence {
-                    Absence::LoopbackOnly => continue,
-                    Absence::Down => {
-                        Refusal::member_down(facts.platform, may_be_full, member, problem)
+                    AbsenceReason::LoopbackOnly => continue,
+                    AbsenceReason::Down => {
+                        ReclaimRefusal::member_down(facts.platform, may_be_full, member, problem)
                     }
-                    Absence::Silent => Refusal::Silent { member, problem },
-                    Absence::Elsewhere => Refusal::Elsewhere { member, problem },
-                    Absence::Defragments => Refusal::Defragments { member },
+                    AbsenceReason::Silent => ReclaimRefusal::Silent { member, problem },
+                    AbsenceReason::Elsewhere => ReclaimRefusal::Elsewhere { member, problem },
+                    AbsenceReason::Defragments => ReclaimRefusal::Defragments { member },
                 });
             }
-            State::Serves(serving) => {
+            MemberAvailability::Serves(serving) => {
                 let is_done = done.defragmented.contains(&member.id);
-                all.extend(of_member(name, serving, is_done));
+                all.extend(member_refusal(name, serving, is_done));
             }
         }
     }
     // The quorum returns with the members, so advice to restore the cluster would be harmful.
-    if all.iter().any(Refusal::is_restart) {
-        all.retain(|refusal| *refusal != Refusal::NoQuorum);
+    if all.iter().any(ReclaimRefusal::is_restart) {
+        all.retain(|refusal| *refusal != ReclaimRefusal::NoQuorum);
     }
     all
 }
 
-fn of_member(member: String, serving: &Serving, is_defragmented: bool) -> Option<Refusal> {
+fn member_refusal(
+    member: String,
+    serving: &MemberSpaceStatus,
+    is_defragmented: bool,
+) -> Option<ReclaimRefusal> {
     if serving.is_learner {
-        return Some(Refusal::Learner { member });
+        return Some(ReclaimRefusal::Learner { member });
     }
     if serving.is_defragmenting {
-        return Some(Refusal::Defragments { member });
+        return Some(ReclaimRefusal::Defragments { member });
     }
     if serving.is_behind {
-        return Some(Refusal::Behind { member });
+        return Some(ReclaimRefusal::Behind { member });
     }
-    if is_old(&serving.version) {
+    if has_known_space_bugs(&serving.version) {
         let version = serving.version.clone();
-        return Some(Refusal::OldVersion { member, version });
+        return Some(ReclaimRefusal::OldVersion { member, version });
     }
     let Some(quota_bytes) = serving.quota_bytes else {
-        return Some(Refusal::UnknownQuota { member });
+        return Some(ReclaimRefusal::UnknownQuota { member });
     };
-    (is_defragmented && serving.is_full()).then_some(Refusal::StillFull {
+    (is_defragmented && serving.is_full()).then_some(ReclaimRefusal::StillFull {
         member,
         size_bytes: serving.size_bytes,
         quota_bytes,
     })
 }
 
-fn of_defragmentation(facts: &Facts, id: u64, limits: Limits) -> Option<Refusal> {
-    let (_, serving) = facts.serving().find(|(member, _)| member.id == id)?;
-    let member = facts.name_of(id);
+fn defrag_refusal(facts: &ClusterSpace, id: u64, limits: ReclaimLimits) -> Option<ReclaimRefusal> {
+    let (_, serving) = facts
+        .responding_members()
+        .find(|(member, _)| member.id == id)?;
+    let member = facts.member_name(id);
     if let (Some(live), Some(quota_bytes)) = (facts.live, serving.quota_bytes)
         && live.is_current
         && is_full(live.bytes, quota_bytes)
     {
-        return Some(Refusal::LiveData {
+        return Some(ReclaimRefusal::LiveData {
             member,
             live_bytes: live.bytes,
             quota_bytes,
         });
     }
     // The old and new database files coexist during defragmentation.
-    let needed_bytes = facts.remaining_bytes(serving);
+    let needed_bytes = facts.size_after_defrag(serving);
     if let Some(free_bytes) = serving.free_disk_bytes.filter(|free| *free < needed_bytes) {
-        return Some(Refusal::DiskFull {
+        return Some(ReclaimRefusal::DiskFull {
             member,
             free_bytes,
             needed_bytes,
@@ -317,14 +333,14 @@ fn of_defragmentation(facts: &Facts, id: u64, limits: Limits) -> Option<Refusal>
         && !limits.disks_have_room
         && crashes_on_full_disk(&serving.version)
     {
-        return Some(Refusal::UnknownDisk {
+        return Some(ReclaimRefusal::UnknownDisk {
             member,
             version: serving.version.clone(),
             needed_bytes,
         });
     }
-    let longest_s = Pause::of(needed_bytes).longest_s;
-    (longest_s > limits.max_pause_s).then_some(Refusal::TooLong {
+    let longest_s = PauseEstimate::for_size(needed_bytes).longest_s;
+    (longest_s > limits.max_pause_s).then_some(ReclaimRefusal::TooLong {
         member,
         longest_s,
         allowed_s: limits.max_pause_s,
@@ -334,18 +350,18 @@ fn of_defragmentation(facts: &Facts, id: u64, limits: Limits) -> Option<Refusal>
 /// Before 3.4.20 and 3.5.7, a full etcd rejects deletions of Kubernetes objects. In 3.5.0 to 3.5.6,
 /// members can diverge after a crash during defragmentation (etcd-io/etcd: `CHANGELOG`). An
 /// unparsable version is assumed to be recent.
-fn is_old(version: &str) -> bool {
-    is_before(version, [20, 7, 0])
+fn has_known_space_bugs(version: &str) -> bool {
+    predates_patches(version, [20, 7, 0])
 }
 
 /// Before 3.4.35 and 3.5.17, a member crashes if its disk fills up during defragmentation
 /// (etcd-io/etcd: `CHANGELOG`).
 fn crashes_on_full_disk(version: &str) -> bool {
-    is_before(version, [35, 17, 0])
+    predates_patches(version, [35, 17, 0])
 }
 
 /// Returns whether `version` predates the given patch releases of 3.4, 3.5 and 3.6.
-pub(super) fn is_before(version: &str, [of_3_4, of_3_5, of_3_6]: [u32; 3]) -> bool {
+pub(super) fn predates_patches(version: &str, [of_3_4, of_3_5, of_3_6]: [u32; 3]) -> bool {
     let mut parts = version.trim_start_matches('v').split(['.', '-', '+']);
     let mut part = || parts.next()?.parse::<u32>().ok();
     match (part(), part(), part()) {

@@ -1,29 +1,29 @@
 //! Derives the steps that make etcd writable again from the cluster's current state.
 
-use super::facts::{Facts, Member, Serving};
+use super::facts::{ClusterSpace, MemberSpace, MemberSpaceStatus};
 use serde::Serialize;
 use std::collections::BTreeSet;
 
 /// The estimated time for which a member is unresponsive during defragmentation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-pub struct Pause {
+pub struct PauseEstimate {
     pub usual_s: u64,
     /// The estimate for a busy machine.
     pub longest_s: u64,
 }
 
-impl Pause {
+impl PauseEstimate {
     /// Estimates the pause from the size after defragmentation. The rates were measured with 1 GB
     /// on an idle and on a busy machine.
     #[must_use]
-    pub fn of(remaining_bytes: u64) -> Self {
+    pub fn for_size(remaining_bytes: u64) -> Self {
         let seconds = |per_gb: u64| {
             remaining_bytes
                 .saturating_mul(per_gb)
                 .div_ceil(1_000_000_000)
                 .max(1)
         };
-        Pause {
+        PauseEstimate {
             usual_s: seconds(6),
             longest_s: seconds(21),
         }
@@ -33,7 +33,7 @@ impl Pause {
 /// A step in freeing space. Every step is safe to repeat.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(tag = "step", rename_all = "kebab-case")]
-pub enum Step {
+pub enum ReclaimStep {
     /// Ensures that there is an up-to-date verified backup.
     BackUp,
     /// Compacts up to the backup's revision.
@@ -51,7 +51,7 @@ pub enum Step {
         id: u64,
         member: String,
         #[serde(flatten)]
-        pause: Pause,
+        pause: PauseEstimate,
         /// Whether this is the only member, so that the whole cluster pauses.
         stops_all: bool,
     },
@@ -62,7 +62,7 @@ pub enum Step {
 
 /// The steps completed by this run. All other state is read from the cluster.
 #[derive(Debug, Clone, Default)]
-pub struct Done {
+pub struct ReclaimProgress {
     /// Whether a backup was taken or the user chose to skip it.
     pub is_backed_up: bool,
     pub is_compacted: bool,
@@ -73,83 +73,86 @@ pub struct Done {
 
 /// Returns the remaining steps in order.
 #[must_use]
-pub fn steps(facts: &Facts, done: &Done) -> Vec<Step> {
+pub fn remaining_steps(facts: &ClusterSpace, done: &ReclaimProgress) -> Vec<ReclaimStep> {
     let mut steps = Vec::new();
     // Under the alarm, only what is needed to clear it is done, so that writes resume sooner.
     let is_preventive = !facts.is_out_of_space() && !done.is_alarm_cleared;
-    let is_to_do = |(member, serving): &(&Member, &Serving)| {
-        (facts.is_to_shrink(serving) || is_preventive && facts.is_worth_shrinking(serving))
+    let is_to_do = |(member, serving): &(&MemberSpace, &MemberSpaceStatus)| {
+        (facts.must_defragment(serving) || is_preventive && facts.is_worth_defragmenting(serving))
             && !done.defragmented.contains(&member.id)
     };
     let (leaders, followers): (Vec<_>, Vec<_>) = facts
-        .serving()
+        .responding_members()
         .filter(is_to_do)
         .partition(|(_, serving)| serving.is_leader);
     if !(leaders.is_empty() && followers.is_empty()) {
         if !done.is_backed_up {
-            steps.push(Step::BackUp);
+            steps.push(ReclaimStep::BackUp);
         }
         if !done.is_compacted {
-            steps.push(Step::Compact);
+            steps.push(ReclaimStep::Compact);
         }
     }
-    let defragment = |(member, serving): (&Member, &Serving)| Step::Defragment {
-        id: member.id,
-        member: facts.name_of(member.id),
-        pause: Pause::of(facts.remaining_bytes(serving)),
-        stops_all: facts.members.len() == 1,
-    };
+    let defragment =
+        |(member, serving): (&MemberSpace, &MemberSpaceStatus)| ReclaimStep::Defragment {
+            id: member.id,
+            member: facts.member_name(member.id),
+            pause: PauseEstimate::for_size(facts.size_after_defrag(serving)),
+            stops_all: facts.members.len() == 1,
+        };
     steps.extend(followers.into_iter().map(defragment));
     for leader in leaders {
         // While the leader is being defragmented, leases expire even if clients renew them through
         // other members.
         if let Some(next) = next_leader(facts, leader.0.id) {
-            steps.push(Step::MoveLeader {
+            steps.push(ReclaimStep::MoveLeader {
                 from: leader.0.id,
                 to: next.id,
-                member: facts.name_of(next.id),
+                member: facts.member_name(next.id),
             });
         }
         steps.push(defragment(leader));
     }
     if facts.clearable_alarms().next().is_some() {
-        steps.push(Step::ClearAlarm);
+        steps.push(ReclaimStep::ClearAlarm);
     }
     if !steps.is_empty() {
-        steps.push(Step::TryWrite);
+        steps.push(ReclaimStep::TryWrite);
     }
     steps
 }
 
 /// Returns a voting member that can take over from `leader`.
-pub(super) fn next_leader(facts: &Facts, leader: u64) -> Option<&Member> {
-    let voters = facts.serving().filter(|(_, serving)| !serving.is_learner);
+pub(super) fn next_leader(facts: &ClusterSpace, leader: u64) -> Option<&MemberSpace> {
+    let voters = facts
+        .responding_members()
+        .filter(|(_, serving)| !serving.is_learner);
     let mut voters = voters
         .map(|(member, _)| member)
         .chain(facts.loopback_only());
     voters.find(|member| member.id != leader)
 }
 
-impl Step {
+impl ReclaimStep {
     /// Returns a one-line description of the step and its impact.
     #[must_use]
-    pub fn text(&self) -> String {
+    pub fn describe(&self) -> String {
         match self {
-            Step::BackUp => {
+            ReclaimStep::BackUp => {
                 "take a verified backup, unless the most recent one is up to date".into()
             }
-            Step::Compact => {
+            ReclaimStep::Compact => {
                 "compact old revisions (afterward, they can be recovered only from a backup)".into()
             }
-            Step::MoveLeader { member, .. } => {
+            ReclaimStep::MoveLeader { member, .. } => {
                 format!(
                     "transfer leadership to {member}, so that leases do not expire while the \
                      current leader is being defragmented"
                 )
             }
-            Step::Defragment {
+            ReclaimStep::Defragment {
                 member,
-                pause: Pause { usual_s, longest_s },
+                pause: PauseEstimate { usual_s, longest_s },
                 stops_all,
                 ..
             } => {
@@ -163,11 +166,13 @@ impl Step {
                 };
                 format!("defragment {member}: {who} will be unresponsive for {time}")
             }
-            Step::ClearAlarm => {
+            ReclaimStep::ClearAlarm => {
                 "clear the NOSPACE alarm if every member's database is below 90% of its quota"
                     .into()
             }
-            Step::TryWrite => "perform a test write, then watch for a new NOSPACE alarm".into(),
+            ReclaimStep::TryWrite => {
+                "perform a test write, then watch for a new NOSPACE alarm".into()
+            }
         }
     }
 }

@@ -1,23 +1,23 @@
 //! Reads the changes to individual keys from the change log.
 
-use super::error::PastError;
+use super::error::StateViewError;
 use super::key_set::{KeySet, KeySetBuilder};
-use crate::state_view::sources::When;
-use change_log::{History, IncarnationId, Kind, Mark};
+use crate::state_view::sources::RequestedPoint;
+use change_log::{IncarnationId, LogHistory, LogRecordKind, RevisionMark};
 use disk::scratch_file::ScratchDir;
 use jiff::{SignedDuration, Timestamp};
 use kubernetes_objects::{is_terminating, written_at};
 use repository::directory::Repository;
 use repository::timeline;
 use repository::timeline::Timeline;
-use repository::timeline::at_time::AtTime;
+use repository::timeline::at_time::TimeLookup;
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::ControlFlow;
 
 /// One change to a key.
 #[derive(Debug, Clone, Copy)]
-pub struct Change<'c> {
+pub struct KeyChange<'c> {
     pub key: &'c [u8],
     /// The index of the log span. Revisions of different incarnations are unrelated.
     pub life: usize,
@@ -37,22 +37,22 @@ pub struct Change<'c> {
 }
 
 /// A span of the change log within one incarnation of the cluster.
-pub(super) struct Part {
+pub(super) struct LogSpan {
     life: IncarnationId,
     /// The index of the incarnation in the timeline, and its details.
     of: (usize, Option<timeline::IncarnationSpan>),
-    history: History<'static>,
+    history: LogHistory<'static>,
 }
 
-impl Part {
+impl LogSpan {
     /// Returns the number of revisions per minute around `revision`.
-    pub(super) fn in_a_minute(&self, revision: i64) -> i64 {
-        let Some(until) = self.history.time_of(revision).until else {
+    pub(super) fn revisions_per_minute(&self, revision: i64) -> i64 {
+        let Some(until) = self.history.marks_around_revision(revision).until else {
             return 0;
         };
         let minute = SignedDuration::from_mins(1);
         let earlier = until.at.saturating_sub(minute).unwrap_or(until.at);
-        let around = self.history.revisions_at(earlier);
+        let around = self.history.marks_around_time(earlier);
         let after = around.after.or(around.until).unwrap_or(until);
         let seconds = until.at.duration_since(after.at).max(minute).as_secs();
         (until.revision - after.revision).saturating_mul(60) / seconds
@@ -60,46 +60,49 @@ impl Part {
 
     /// Returns the last revision known to be at or before `time`.
     fn revision_at(&self, time: Timestamp) -> i64 {
-        let mark = self.history.revisions_at(time).after;
-        mark.map_or(0, |mark: Mark| mark.revision)
+        let mark = self.history.marks_around_time(time).after;
+        mark.map_or(0, |mark: RevisionMark| mark.revision)
     }
 
-    fn reach(&self) -> Option<(Timestamp, Timestamp)> {
+    fn time_range(&self) -> Option<(Timestamp, Timestamp)> {
         let names = self.history.segments();
         Some((names.first()?.since, names.last()?.until))
     }
 }
 
 /// All changes in the change log, including those of earlier incarnations.
-pub struct Changes {
+pub struct ChangeHistory {
     /// Oldest first.
-    parts: Vec<Part>,
+    parts: Vec<LogSpan>,
     timeline: Timeline,
     scratch: ScratchDir,
 }
 
 /// A period for which changes are missing.
 #[derive(Debug, Clone)]
-pub struct Gap {
+pub struct HistoryGap {
     pub from: Timestamp,
     pub to: Timestamp,
     /// The incarnation that ended here, if a new one began.
     pub ended: Option<timeline::IncarnationSpan>,
 }
 
-impl Changes {
-    pub fn of(repository: &Repository) -> Result<Self, PastError> {
-        let timeline = Timeline::of(repository, &repository.entries()?)?;
-        let lives: BTreeMap<_, _> = timeline.lives().into_iter().collect();
-        let parts = timeline.parts().into_iter().filter_map(|(life, names)| {
-            Some(Part {
-                life: names.first()?.life,
-                of: (life, lives.get(&life).cloned()),
-                history: timeline.history_of(&names),
-            })
-        });
-        Ok(Changes {
-            parts: parts.filter(|part| part.reach().is_some()).collect(),
+impl ChangeHistory {
+    pub fn open(repository: &Repository) -> Result<Self, StateViewError> {
+        let timeline = Timeline::load(repository, &repository.entries()?)?;
+        let lives: BTreeMap<_, _> = timeline.incarnations().into_iter().collect();
+        let parts = timeline
+            .log_chunks()
+            .into_iter()
+            .filter_map(|(life, names)| {
+                Some(LogSpan {
+                    life: names.first()?.life,
+                    of: (life, lives.get(&life).cloned()),
+                    history: timeline.load_history(&names),
+                })
+            });
+        Ok(ChangeHistory {
+            parts: parts.filter(|part| part.time_range().is_some()).collect(),
             timeline,
             scratch: ScratchDir::new(repository.root()),
         })
@@ -113,17 +116,17 @@ impl Changes {
 
     /// Returns the time range that the log covers, or `None` if there is no log.
     #[must_use]
-    pub fn reach(&self) -> Option<(Timestamp, Timestamp)> {
-        let (since, _) = self.parts.first()?.reach()?;
-        let (_, until) = self.parts.last()?.reach()?;
+    pub fn time_range(&self) -> Option<(Timestamp, Timestamp)> {
+        let (since, _) = self.parts.first()?.time_range()?;
+        let (_, until) = self.parts.last()?.time_range()?;
         Some((since, until))
     }
 
     /// Keeps only the incarnation that was running at `time`. Changes cannot be used to compare
     /// states across incarnations.
     #[must_use]
-    pub fn of_life_at(mut self, time: Timestamp) -> Self {
-        let began = |part: &&Part| part.reach().is_some_and(|(since, _)| since <= time);
+    pub fn limit_to_incarnation_at(mut self, time: Timestamp) -> Self {
+        let began = |part: &&LogSpan| part.time_range().is_some_and(|(since, _)| since <= time);
         let part = self.parts.iter().rfind(began).or(self.parts.first());
         if let Some(life) = part.map(|part| part.of.0) {
             self.parts.retain(|part| part.of.0 == life);
@@ -133,13 +136,13 @@ impl Changes {
 
     /// Returns the periods in which changes are missing or a new incarnation began.
     #[must_use]
-    pub fn gaps(&self) -> Vec<Gap> {
-        let names = |part: &'_ Part| part.history.segments().to_vec();
+    pub fn gaps(&self) -> Vec<HistoryGap> {
+        let names = |part: &'_ LogSpan| part.history.segments().to_vec();
         let within = self.parts.iter().flat_map(|part| {
             let names = names(part);
             let follow = names.iter().zip(names.iter().skip(1));
             let gaps = follow.filter(|(one, next)| !one.is_followed_by(next));
-            let gaps = gaps.map(|(one, next)| Gap {
+            let gaps = gaps.map(|(one, next)| HistoryGap {
                 from: one.until,
                 to: next.since,
                 ended: None,
@@ -148,9 +151,9 @@ impl Changes {
         });
         let follow = self.parts.iter().zip(self.parts.iter().skip(1));
         let between = follow.filter_map(|(part, next)| {
-            Some(Gap {
-                from: part.reach()?.1,
-                to: next.reach()?.0,
+            Some(HistoryGap {
+                from: part.time_range()?.1,
+                to: next.time_range()?.0,
                 ended: part.of.1.clone().filter(|_| part.of.0 != next.of.0),
             })
         });
@@ -160,14 +163,14 @@ impl Changes {
     /// Visits the changes to keys under `prefix`, ordered by incarnation, key and revision.
     ///
     /// For each key, these are the last change before `since` and all later ones up to `until`.
-    pub fn each(
+    pub fn for_each_change(
         &self,
         prefix: &[u8],
         (since, until): (Timestamp, Timestamp),
-        each: &mut dyn FnMut(Change<'_>) -> ControlFlow<()>,
-    ) -> Result<(), PastError> {
+        each: &mut dyn FnMut(KeyChange<'_>) -> ControlFlow<()>,
+    ) -> Result<(), StateViewError> {
         for (index, part) in self.parts.iter().enumerate() {
-            let Some((began, ended)) = part.reach() else {
+            let Some((began, ended)) = part.time_range() else {
                 continue;
             };
             if ended < since || began > until {
@@ -181,9 +184,9 @@ impl Changes {
                 true => self.revision_at(part, since, prefix)?,
                 false => 0,
             };
-            let mut begun_with = self.begun_with(index, prefix)?;
+            let mut begun_with = self.inherited_changes(index, prefix)?;
             let mut failure = Ok(());
-            part.each(prefix, (after, to), &mut |change| {
+            part.for_each_change(prefix, (after, to), &mut |change| {
                 let is_repeated = match begun_with.contains(&identity(&change)) {
                     Ok(is_repeated) => is_repeated,
                     Err(error) => {
@@ -191,7 +194,7 @@ impl Changes {
                         return ControlFlow::Break(());
                     }
                 };
-                each(Change {
+                each(KeyChange {
                     life: index,
                     is_before: change.is_before || is_repeated,
                     ..change
@@ -203,10 +206,15 @@ impl Changes {
     }
 
     /// Returns a span's last revision at or before `time`, as precisely as `get` resolves it.
-    fn revision_at(&self, part: &Part, time: Timestamp, prefix: &[u8]) -> Result<i64, PastError> {
+    fn revision_at(
+        &self,
+        part: &LogSpan,
+        time: Timestamp,
+        prefix: &[u8],
+    ) -> Result<i64, StateViewError> {
         let read = part.revision_at(time);
-        Ok(match self.timeline.at(time, &[prefix.to_vec()])? {
-            AtTime::Is(moment) | AtTime::After(moment, _) if moment.life == part.of.0 => {
+        Ok(match self.timeline.at_time(time, &[prefix.to_vec()])? {
+            TimeLookup::Is(moment) | TimeLookup::After(moment, _) if moment.life == part.of.0 => {
                 moment.revision.max(read)
             }
             _ => read,
@@ -215,12 +223,12 @@ impl Changes {
 
     /// Returns the changes that a span repeats from earlier spans because etcd was restored with
     /// them.
-    fn begun_with(&self, index: usize, prefix: &[u8]) -> Result<KeySet, PastError> {
+    fn inherited_changes(&self, index: usize, prefix: &[u8]) -> Result<KeySet, StateViewError> {
         let mut found = KeySetBuilder::new(&self.scratch);
         let (earlier, later) = self.parts.split_at(index);
-        if let Some(range) = later.first().and_then(Part::begun_with) {
+        if let Some(range) = later.first().and_then(LogSpan::inherited_revisions) {
             for part in earlier {
-                part.each(prefix, range, &mut |change| {
+                part.for_each_change(prefix, range, &mut |change| {
                     found.insert(&identity(&change));
                     ControlFlow::Continue(())
                 })?;
@@ -229,14 +237,14 @@ impl Changes {
         Ok(found.finish()?)
     }
 
-    pub(super) fn newest_first(&self) -> impl Iterator<Item = &Part> {
+    pub(super) fn newest_first(&self) -> impl Iterator<Item = &LogSpan> {
         self.parts.iter().rev()
     }
 }
 
 /// Returns an identity for a change that is the same in every incarnation. Identities sort by key
 /// and then by revision, the order in which a span visits its changes.
-fn identity(change: &Change<'_>) -> Vec<u8> {
+fn identity(change: &KeyChange<'_>) -> Vec<u8> {
     let mut identity = Vec::with_capacity(change.key.len() + 18);
     // Zero bytes are escaped, so that the terminator sorts before every longer key.
     for byte in change.key {
@@ -255,51 +263,52 @@ fn identity(change: &Change<'_>) -> Vec<u8> {
     identity
 }
 
-impl Part {
+impl LogSpan {
     /// Returns the range of revisions that etcd already had when this span began.
-    fn begun_with(&self) -> Option<(i64, i64)> {
+    fn inherited_revisions(&self) -> Option<(i64, i64)> {
         let first = self.history.segments().first()?;
-        let read = self.history.revisions_at(first.since).until?;
+        let read = self.history.marks_around_time(first.since).until?;
         Some((first.after.main(), read.revision))
     }
 
-    pub(super) fn each(
+    pub(super) fn for_each_change(
         &self,
         prefix: &[u8],
         (after, to): (i64, i64),
-        each: &mut dyn FnMut(Change<'_>) -> ControlFlow<()>,
-    ) -> Result<(), PastError> {
+        each: &mut dyn FnMut(KeyChange<'_>) -> ControlFlow<()>,
+    ) -> Result<(), StateViewError> {
         // Some changes, such as scaling, do not update the timestamps in an object.
         let mut last: Option<(Vec<u8>, Option<Timestamp>)> = None;
-        self.history.versions(prefix, after, to, &mut |version| {
-            let record = version.record;
-            let (value, content) = (record.value(), record.content());
-            let around = self.history.time_of(record.revision.main);
-            let in_value = value.and_then(written_at);
-            let before = last.replace((record.key.to_vec(), in_value));
-            let is_stale = before.is_some_and(|(key, at)| key == record.key && at >= in_value);
-            // Marking an object as terminating does not update its write time either.
-            let is_marked = value.is_some_and(is_terminating);
-            let written = in_value.filter(|_| !is_stale && !is_marked);
-            let written = written.or(around.second());
-            each(Change {
-                key: record.key,
-                life: 0,
-                revision: record.revision.main,
-                is_before: record.revision.main <= after,
-                value,
-                is_exact: written.is_some(),
-                is_deletion: record.kind == Kind::Deletion,
-                at: written.or(around.until.map(|mark| mark.at)),
-                version: content.version,
-                lease: content.lease,
-            })
-        })?;
+        self.history
+            .for_each_version(prefix, after, to, &mut |version| {
+                let record = version.record;
+                let (value, content) = (record.value(), record.key_value());
+                let around = self.history.marks_around_revision(record.revision.main);
+                let in_value = value.and_then(written_at);
+                let before = last.replace((record.key.to_vec(), in_value));
+                let is_stale = before.is_some_and(|(key, at)| key == record.key && at >= in_value);
+                // Marking an object as terminating does not update its write time either.
+                let is_marked = value.is_some_and(is_terminating);
+                let written = in_value.filter(|_| !is_stale && !is_marked);
+                let written = written.or(around.second());
+                each(KeyChange {
+                    key: record.key,
+                    life: 0,
+                    revision: record.revision.main,
+                    is_before: record.revision.main <= after,
+                    value,
+                    is_exact: written.is_some(),
+                    is_deletion: record.kind == LogRecordKind::Deletion,
+                    at: written.or(around.until.map(|mark| mark.at)),
+                    version: content.version,
+                    lease: content.lease,
+                })
+            })?;
         Ok(())
     }
 
-    pub(super) fn when(&self, revision: i64) -> When {
+    pub(super) fn point_at(&self, revision: i64) -> RequestedPoint {
         let life = self.life;
-        When::Logged { life, revision }
+        RequestedPoint::Logged { life, revision }
     }
 }

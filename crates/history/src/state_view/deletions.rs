@@ -1,10 +1,10 @@
 //! Finds the point in time just before keys were deleted.
 
-use super::changes::{Change, Changes, Part};
-use super::error::PastError;
+use super::changes::{ChangeHistory, KeyChange, LogSpan};
+use super::error::StateViewError;
 use super::key_set::KeySetBuilder;
-use crate::state_view::sources::When;
-use crate::state_view::view::Found;
+use crate::state_view::sources::RequestedPoint;
+use crate::state_view::view::PastKeyValue;
 use etcd_file::sorter::{descending, from_descending};
 use jiff::{SignedDuration, Timestamp};
 use std::collections::VecDeque;
@@ -12,11 +12,11 @@ use std::ops::ControlFlow;
 
 /// Deletions belong to one incident if they are at most this far apart, with few other changes
 /// between them.
-const TOGETHER: SignedDuration = SignedDuration::from_secs(60);
-const CHANGES_BETWEEN: i64 = 100;
+const INCIDENT_WINDOW: SignedDuration = SignedDuration::from_secs(60);
+const MAX_CHANGES_BETWEEN: i64 = 100;
 /// How many deletions of one key can belong to an incident. A key may be recreated and deleted
 /// again.
-const MAX_OF_A_KEY: usize = 16;
+const MAX_DELETIONS_PER_KEY: usize = 16;
 
 /// A deletion of a key within a span of the log.
 #[derive(Debug, Clone, Copy)]
@@ -33,16 +33,16 @@ struct Deletion {
 #[derive(Debug, Clone, Copy)]
 pub struct LastDeletion {
     /// The point just before the deletion began.
-    pub before: When,
+    pub before: RequestedPoint,
     /// The point at which the deletion was complete.
-    pub ended: When,
+    pub ended: RequestedPoint,
     /// Whether the key has not been recreated since.
     pub is_gone: bool,
 }
 
 /// Whether the deletion of a key may have been accidental.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Counts {
+pub enum DeletionRelevance {
     No,
     /// Only together with other deletions, because tools also delete such objects routinely.
     Beside,
@@ -50,12 +50,12 @@ pub enum Counts {
 }
 
 /// Classifies a deletion, given the key and its last value.
-pub type Selects<'s> = &'s dyn Fn(&[u8], &[u8]) -> Counts;
+pub type DeletionFilter<'s> = &'s dyn Fn(&[u8], &[u8]) -> DeletionRelevance;
 
 /// Tracks the changes to one key. With finalizers, a deletion begins when the object is marked as
 /// terminating.
 #[derive(Default)]
-struct Seen {
+struct DeletionTracker {
     key: Vec<u8>,
     /// The last value that was not terminating. `None` if it is not in the log.
     value: Option<Vec<u8>>,
@@ -68,17 +68,17 @@ struct Seen {
     was_terminating: bool,
 }
 
-impl Seen {
+impl DeletionTracker {
     fn value(&self) -> &[u8] {
         self.value.as_deref().unwrap_or_default()
     }
 
-    fn add(&mut self, change: &Change<'_>) {
+    fn add(&mut self, change: &KeyChange<'_>) {
         let is_marked = change.value.is_some_and(kubernetes_objects::is_terminating);
         let is_end = change.is_deletion || is_marked;
         if is_end && !self.was_terminating {
             self.earlier.extend(self.deletion);
-            if self.earlier.len() > MAX_OF_A_KEY {
+            if self.earlier.len() > MAX_DELETIONS_PER_KEY {
                 self.earlier.pop_front();
             }
             self.deletion = Some(Deletion {
@@ -103,15 +103,15 @@ impl Seen {
     }
 }
 
-fn is_together(one: Option<Timestamp>, other: Option<Timestamp>) -> bool {
+fn within_incident_window(one: Option<Timestamp>, other: Option<Timestamp>) -> bool {
     let apart = one
         .zip(other)
         .map(|(one, other)| other.duration_since(one).abs());
-    apart.is_some_and(|apart| apart <= TOGETHER)
+    apart.is_some_and(|apart| apart <= INCIDENT_WINDOW)
 }
 
 /// Encodes a deletion, and whether it counts on its own, as a key that sorts newest first.
-fn newest_first(deletion: &Deletion, is_sure: bool) -> Vec<u8> {
+fn to_sort_key(deletion: &Deletion, is_sure: bool) -> Vec<u8> {
     let at = deletion.at.map_or(i64::MIN, Timestamp::as_microsecond);
     [deletion.before, at, is_sure.into()]
         .map(descending)
@@ -126,14 +126,14 @@ fn from_sort_key(key: Vec<u8>) -> Option<(i64, Option<Timestamp>, bool)> {
     Some((from_descending(*before), at, from_descending(*is_sure) != 0))
 }
 
-fn each_deletion(
-    part: &Part,
+fn for_each_deletion(
+    part: &LogSpan,
     prefix: &[u8],
-    each: &mut dyn FnMut(&Seen, Deletion) -> ControlFlow<()>,
-) -> Result<(), PastError> {
-    let mut seen = Seen::default();
+    each: &mut dyn FnMut(&DeletionTracker, Deletion) -> ControlFlow<()>,
+) -> Result<(), StateViewError> {
+    let mut seen = DeletionTracker::default();
     let mut flow = ControlFlow::Continue(());
-    part.each(prefix, (0, i64::MAX), &mut |change| {
+    part.for_each_change(prefix, (0, i64::MAX), &mut |change| {
         if seen.key != change.key {
             let before = std::mem::take(&mut seen);
             if let Some(deletion) = before.deletion {
@@ -152,11 +152,11 @@ fn each_deletion(
     Ok(())
 }
 
-impl Changes {
-    pub fn last_deletion(&self, key: &[u8]) -> Result<Option<LastDeletion>, PastError> {
+impl ChangeHistory {
+    pub fn last_deletion(&self, key: &[u8]) -> Result<Option<LastDeletion>, StateViewError> {
         for (place, part) in self.newest_first().enumerate() {
             let mut found = None;
-            each_deletion(part, key, &mut |one, deletion| {
+            for_each_deletion(part, key, &mut |one, deletion| {
                 // The first key with this prefix is the key itself, unless it never changed.
                 found = (one.key == key).then_some(deletion);
                 ControlFlow::Break(())
@@ -165,8 +165,8 @@ impl Changes {
                 // For an older span, a later etcd restore may have undone the deletion.
                 let is_gone = deletion.is_gone && place == 0;
                 return Ok(Some(LastDeletion {
-                    before: part.when(deletion.before),
-                    ended: part.when(deletion.ended),
+                    before: part.point_at(deletion.before),
+                    ended: part.point_at(deletion.ended),
                     is_gone,
                 }));
             }
@@ -176,24 +176,24 @@ impl Changes {
 
     /// Visits the keys that changed after `when` and were then deleted for good, each as it was
     /// just before its own deletion.
-    pub fn deleted_since(
+    pub fn for_each_deleted_since(
         &self,
-        when: When,
+        when: RequestedPoint,
         prefixes: &[Vec<u8>],
-        each: &mut dyn FnMut(Found<'_>) -> ControlFlow<()>,
-    ) -> Result<(), PastError> {
-        let When::Logged { life, revision } = when else {
+        each: &mut dyn FnMut(PastKeyValue<'_>) -> ControlFlow<()>,
+    ) -> Result<(), StateViewError> {
+        let RequestedPoint::Logged { life, revision } = when else {
             return Ok(());
         };
         let Some(part) = self
             .newest_first()
-            .find(|part| part.when(0) == When::Logged { life, revision: 0 })
+            .find(|part| part.point_at(0) == RequestedPoint::Logged { life, revision: 0 })
         else {
             return Ok(());
         };
         for prefix in prefixes {
-            each_deletion(part, prefix, &mut |seen, deletion| match &seen.value {
-                Some(value) if deletion.is_gone && seen.revision > revision => each(Found {
+            for_each_deletion(part, prefix, &mut |seen, deletion| match &seen.value {
+                Some(value) if deletion.is_gone && seen.revision > revision => each(PastKeyValue {
                     key: &seen.key,
                     value,
                     revision: seen.revision,
@@ -211,23 +211,23 @@ impl Changes {
     pub fn before_last_deletions(
         &self,
         prefixes: &[Vec<u8>],
-        selects: Selects<'_>,
+        selects: DeletionFilter<'_>,
         also_back: bool,
-    ) -> Result<Option<When>, PastError> {
+    ) -> Result<Option<RequestedPoint>, StateViewError> {
         for part in self.newest_first() {
             let mut gone = KeySetBuilder::new(self.scratch());
             for prefix in prefixes {
-                each_deletion(part, prefix, &mut |seen, deletion| {
+                for_each_deletion(part, prefix, &mut |seen, deletion| {
                     if !deletion.is_gone && !also_back {
                         return ControlFlow::Continue(());
                     }
                     let counts = selects(&seen.key, seen.value());
-                    if counts != Counts::No {
+                    if counts != DeletionRelevance::No {
                         let is_together =
-                            |earlier: &&Deletion| is_together(earlier.at, deletion.at);
+                            |earlier: &&Deletion| within_incident_window(earlier.at, deletion.at);
                         let earlier = seen.earlier.iter().filter(is_together);
                         for one in earlier.chain([&deletion]) {
-                            gone.insert(&newest_first(one, counts == Counts::Yes));
+                            gone.insert(&to_sort_key(one, counts == DeletionRelevance::Yes));
                         }
                     }
                     ControlFlow::Continue(())
@@ -242,14 +242,15 @@ impl Changes {
                 };
                 // A busy cluster has more unrelated writes between the deletions.
                 let between = first - before;
-                let is_far = between > CHANGES_BETWEEN && between > part.in_a_minute(first);
-                if !is_together(at, since) || is_far {
+                let is_far =
+                    between > MAX_CHANGES_BETWEEN && between > part.revisions_per_minute(first);
+                if !within_incident_window(at, since) || is_far {
                     break;
                 }
                 found = Some((before, at));
             }
             if let Some((first, _)) = found {
-                return Ok(Some(part.when(first)));
+                return Ok(Some(part.point_at(first)));
             }
         }
         Ok(None)

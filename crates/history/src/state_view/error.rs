@@ -1,7 +1,7 @@
 //! Defines the errors from reconstructing past state.
 
-use change_log::InSegment;
-use change_log::key_index::PlacesError;
+use change_log::IndexedSegmentError;
+use change_log::key_index::KeyIndexError;
 use etcd_file::keyspace::KeyspaceError;
 use jiff::Timestamp;
 use repository::change_log::ChangeLogError;
@@ -12,15 +12,15 @@ use std::path::PathBuf;
 
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub enum PastError {
+pub enum StateViewError {
     #[error(transparent)]
     Repository(#[from] RepositoryError),
     #[error(transparent)]
     ChangeLog(#[from] ChangeLogError),
     #[error("cannot use the change log: {0}")]
-    Damaged(#[from] InSegment),
+    Damaged(#[from] IndexedSegmentError),
     #[error("cannot use the change log: {0}")]
-    Places(#[from] PlacesError),
+    Places(#[from] KeyIndexError),
     #[error(transparent)]
     Backup(#[from] RestoreError),
     #[error("cannot read {path}: {source}")]

@@ -1,7 +1,7 @@
 //! Stores a set of any size in temporary files, for lookups in ascending order.
 
 use etcd_file::ScratchSource;
-use etcd_file::sorter::{Sorted, Sorter};
+use etcd_file::sorter::{SortedRecords, Sorter};
 use std::io;
 
 /// Collects members in any order. Errors are deferred to `finish`, because members come from
@@ -11,7 +11,7 @@ pub struct KeySetBuilder<'s>(io::Result<Sorter<'s>>);
 impl<'s> KeySetBuilder<'s> {
     #[must_use]
     pub fn new(scratch: &'s dyn ScratchSource) -> Self {
-        KeySetBuilder(Ok(Sorter::of_newest(scratch)))
+        KeySetBuilder(Ok(Sorter::keep_last(scratch)))
     }
 
     pub fn insert(&mut self, key: &[u8]) {
@@ -33,7 +33,7 @@ impl<'s> KeySetBuilder<'s> {
 }
 
 pub struct KeySet {
-    sorted: Sorted,
+    sorted: SortedRecords,
     /// The smallest member that has not been skipped.
     next: Option<Vec<u8>>,
 }

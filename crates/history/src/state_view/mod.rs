@@ -16,11 +16,11 @@ mod key_set;
 mod sources;
 mod view;
 
-pub use changes::{Change, Changes, Gap};
-pub use deletions::{Counts, LastDeletion, Selects};
+pub use changes::{ChangeHistory, HistoryGap, KeyChange};
+pub use deletions::{DeletionFilter, DeletionRelevance, LastDeletion};
 pub use disk::scratch_file::ScratchDir;
-pub use error::PastError;
+pub use error::StateViewError;
 pub use etcd_file::sorter;
 pub use key_set::{KeySet, KeySetBuilder};
-pub use sources::{About, When};
-pub use view::{Found, Past, Unsure};
+pub use sources::{KeyScope, RequestedPoint};
+pub use view::{PastKeyValue, StateUncertainty, StateView};

@@ -1,15 +1,15 @@
 //! Chooses the backup and the change log segments that hold the state at a point in time.
 
-use super::error::PastError;
-use change_log::{IncarnationId, SegmentName, known_to};
+use super::error::StateViewError;
+use change_log::{IncarnationId, SegmentName, covered_until};
 use jiff::Timestamp;
-use repository::timeline::at_time::AtTime;
-use repository::timeline::{KnownBackup, Moment, Timeline, Unrecorded};
+use repository::timeline::at_time::TimeLookup;
+use repository::timeline::{Timeline, TimelineBackup, TimelinePoint, UnknownStateReason};
 use std::path::Path;
 
 /// The point in time that the user asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum When {
+pub enum RequestedPoint {
     /// The latest known state.
     Newest,
     Time(Timestamp),
@@ -24,7 +24,7 @@ pub enum When {
 
 /// The keys that a query reads.
 #[derive(Debug, Clone, Copy)]
-pub enum About<'a> {
+pub enum KeyScope<'a> {
     /// One key. The newest backup is read, because the change log's key index points into it.
     Key(&'a [u8]),
     /// All keys under these prefixes. Reading is faster the closer the backup is to the requested
@@ -32,80 +32,86 @@ pub enum About<'a> {
     Prefixes(&'a [Vec<u8>]),
 }
 
-impl About<'_> {
-    pub(super) fn key(&self) -> Vec<Vec<u8>> {
+impl KeyScope<'_> {
+    pub(super) fn key_as_prefixes(&self) -> Vec<Vec<u8>> {
         match self {
-            About::Key(key) => vec![key.to_vec()],
-            About::Prefixes(_) => Vec::new(),
+            KeyScope::Key(key) => vec![key.to_vec()],
+            KeyScope::Prefixes(_) => Vec::new(),
         }
     }
 
     pub(super) fn prefixes<'p>(&'p self, key: &'p [Vec<u8>]) -> &'p [Vec<u8>] {
         match self {
-            About::Key(_) => key,
-            About::Prefixes(prefixes) => prefixes,
+            KeyScope::Key(_) => key,
+            KeyScope::Prefixes(prefixes) => prefixes,
         }
     }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Sources {
-    pub(super) backup: KnownBackup,
+pub(super) struct StateSources {
+    pub(super) backup: TimelineBackup,
     /// Ordered segments from a single incarnation in the log.
     pub(super) segments: Vec<SegmentName>,
 }
 
 /// Resolves `when` to the requested state, or to the last known one before it and the reason.
-pub(super) fn moment(
+pub(super) fn resolve_point(
     timeline: &Timeline,
-    when: When,
-    about: About<'_>,
+    when: RequestedPoint,
+    about: KeyScope<'_>,
     root: &Path,
-) -> Result<(Moment, Option<Unrecorded>), PastError> {
-    let nothing = || PastError::Nothing(root.into());
-    let running = timeline.running().ok_or_else(nothing)?;
-    let newest = timeline.newest_of(running).ok_or_else(nothing)?;
+) -> Result<(TimelinePoint, Option<UnknownStateReason>), StateViewError> {
+    let nothing = || StateViewError::Nothing(root.into());
+    let running = timeline.running_incarnation().ok_or_else(nothing)?;
+    let newest = timeline.newest_point(running).ok_or_else(nothing)?;
     match when {
-        When::Newest => Ok((newest, None)),
-        When::Time(time) => {
-            let key = about.key();
-            match timeline.at(time, about.prefixes(&key))? {
+        RequestedPoint::Newest => Ok((newest, None)),
+        RequestedPoint::Time(time) => {
+            let key = about.key_as_prefixes();
+            match timeline.at_time(time, about.prefixes(&key))? {
                 // Use the newest state. Commands warn separately if the log is behind.
-                AtTime::Is(moment) | AtTime::After(moment, Unrecorded::NotYet) => {
+                TimeLookup::Is(moment) | TimeLookup::After(moment, UnknownStateReason::NotYet) => {
                     Ok((moment, None))
                 }
-                AtTime::After(moment, why) => Ok((moment, Some(why))),
-                AtTime::Earlier { first } => Err(PastError::TooEarly {
+                TimeLookup::After(moment, why) => Ok((moment, Some(why))),
+                TimeLookup::Earlier { first } => Err(StateViewError::TooEarly {
                     wanted: time.to_string(),
                     first: first.ok_or_else(nothing)?,
                 }),
             }
         }
-        When::Revision(wanted) if wanted > newest.revision => Err(PastError::TooNew {
-            wanted,
-            newest: newest.revision,
-        }),
-        When::Logged { life, revision } => {
-            let life = timeline.life_in_log(life).ok_or_else(nothing)?;
+        RequestedPoint::Revision(wanted) if wanted > newest.revision => {
+            Err(StateViewError::TooNew {
+                wanted,
+                newest: newest.revision,
+            })
+        }
+        RequestedPoint::Logged { life, revision } => {
+            let life = timeline.incarnation_number(life).ok_or_else(nothing)?;
             let known = timeline.at_revision(life, revision)?;
             Ok((known.ok_or_else(nothing)?, None))
         }
-        When::Revision(revision) => {
+        RequestedPoint::Revision(revision) => {
             let known = timeline.at_revision(running, revision)?;
-            Ok((known.unwrap_or(Moment { revision, ..newest }), None))
+            Ok((known.unwrap_or(TimelinePoint { revision, ..newest }), None))
         }
     }
 }
 
 /// Chooses the backup and segments to read. Returns `None` if no backup of that incarnation is
 /// left.
-pub(super) fn sources(timeline: &Timeline, moment: &Moment, about: About<'_>) -> Option<Sources> {
+pub(super) fn choose_sources(
+    timeline: &Timeline,
+    moment: &TimelinePoint,
+    about: KeyScope<'_>,
+) -> Option<StateSources> {
     let revision = moment.revision;
-    let logged = timeline.logged(moment.life);
+    let logged = timeline.incarnation_chunks(moment.life);
     // If the log has a gap between a backup and the requested point, deletions are unknown.
-    let is_whole = |backup: &&KnownBackup| {
-        let (low, high) = backup.between(revision);
-        low == high || logged.iter().any(|names| known_to(names, low) >= high)
+    let is_whole = |backup: &&TimelineBackup| {
+        let (low, high) = backup.revision_range(revision);
+        low == high || logged.iter().any(|names| covered_until(names, low) >= high)
     };
     let of_life = || {
         let backups = timeline.backups().iter();
@@ -113,24 +119,24 @@ pub(super) fn sources(timeline: &Timeline, moment: &Moment, about: About<'_>) ->
     };
     let later = || of_life().filter(|backup| backup.revision >= revision);
     let newest = match about {
-        About::Key(_) => later().filter(is_whole).max_by_key(|backup| backup.at),
-        About::Prefixes(_) => None,
+        KeyScope::Key(_) => later().filter(is_whole).max_by_key(|backup| backup.at),
+        KeyScope::Prefixes(_) => None,
     };
     let backup = newest
         .or_else(|| later().filter(is_whole).min_by_key(|one| one.revision))
         .or_else(|| of_life().filter(is_whole).max_by_key(|one| one.revision))
         .or_else(|| later().min_by_key(|one| one.revision))
         .or_else(|| of_life().max_by_key(|one| one.revision))?;
-    let (low, high) = backup.between(revision);
+    let (low, high) = backup.revision_range(revision);
     let end = match about {
-        About::Key(_) => i64::MAX,
-        About::Prefixes(_) => high,
+        KeyScope::Key(_) => i64::MAX,
+        KeyScope::Prefixes(_) => high,
     };
-    let knows = |names: &&Vec<SegmentName>| known_to(names, low) >= high;
+    let knows = |names: &&Vec<SegmentName>| covered_until(names, low) >= high;
     let segments = logged.iter().find(knows).or(logged.last());
     let segments = segments.into_iter().flatten();
     let segments = segments.filter(|one| one.to.main() > low && one.after.main() <= end);
-    Some(Sources {
+    Some(StateSources {
         backup: backup.clone(),
         segments: segments.copied().collect(),
     })

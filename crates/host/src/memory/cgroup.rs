@@ -19,18 +19,20 @@ pub(super) struct Cgroup {
 
 impl Cgroup {
     /// Returns this process's cgroup, or `None` if it has no memory limit.
-    pub(super) fn own() -> Option<Self> {
+    pub(super) fn current() -> Option<Self> {
         #[cfg(debug_assertions)]
         if let Some(dir) = std::env::var_os("LIFEBOAT_TEST_CGROUP_DIR") {
-            return Self::at(dir.into());
+            return Self::open(dir.into());
         }
         let membership = read_to_string("/proc/self/cgroup").ok()?;
         let own = std::process::id();
-        let mut cgroups = directories(&membership).into_iter().filter_map(Self::at);
+        let mut cgroups = candidate_dirs(&membership)
+            .into_iter()
+            .filter_map(Self::open);
         cgroups.find(|one| one.pids().contains(&own))
     }
 
-    fn at(dir: PathBuf) -> Option<Self> {
+    fn open(dir: PathBuf) -> Option<Self> {
         let (limit_file, limit_bytes) = LIMIT_FILES.iter().find_map(|name| {
             let file = dir.join(name);
             let bytes: u64 = read_to_string(&file).ok()?.trim().parse().ok()?;
@@ -49,7 +51,7 @@ impl Cgroup {
     }
 
     /// Returns the other processes, except those that have exited or are in another PID namespace.
-    pub(super) fn others(&self) -> Vec<Process> {
+    pub(super) fn other_processes(&self) -> Vec<Process> {
         let mut pids = self.pids();
         // cgroup v1 can list a process twice.
         pids.sort_unstable();
@@ -61,7 +63,7 @@ impl Cgroup {
 
 /// Returns candidate directories for the memory cgroup, given `/proc/self/cgroup`. A container
 /// usually has its cgroup mounted as the root, although that file may show the host's path.
-fn directories(membership: &str) -> Vec<PathBuf> {
+fn candidate_dirs(membership: &str) -> Vec<PathBuf> {
     let of_line = |line: &str| {
         let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
         let mount = if controllers.is_empty() {
@@ -113,21 +115,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_memory_cgroup_is_looked_for_in_both_versions() {
+    fn finds_v1_and_v2_cgroup_dirs() {
         let paths = |paths: &[&str]| paths.iter().map(PathBuf::from).collect::<Vec<_>>();
-        assert_eq!(directories("0::/\n"), paths(&[MOUNT, MOUNT]));
+        assert_eq!(candidate_dirs("0::/\n"), paths(&[MOUNT, MOUNT]));
         assert_eq!(
-            directories("0::/kubepods.slice/a:b\n"),
+            candidate_dirs("0::/kubepods.slice/a:b\n"),
             paths(&["/sys/fs/cgroup/kubepods.slice/a:b", MOUNT])
         );
         assert_eq!(
-            directories("9:name=systemd:/x\n4:memory:/kubepods/a\n2:cpu,cpuacct:/x\n"),
+            candidate_dirs("9:name=systemd:/x\n4:memory:/kubepods/a\n2:cpu,cpuacct:/x\n"),
             paths(&["/sys/fs/cgroup/memory/kubepods/a", "/sys/fs/cgroup/memory"])
         );
     }
 
     #[test]
-    fn a_cgroup_without_a_limit_does_not_count() {
+    fn ignores_unlimited_cgroups() {
         for (file, content, limit) in [
             ("memory.max", "max\n", None),
             ("memory.max", "134217728\n", Some(128 << 20)),
@@ -136,7 +138,7 @@ mod tests {
         ] {
             let dir = tempfile::tempdir().unwrap();
             std::fs::write(dir.path().join(file), content).unwrap();
-            let found = Cgroup::at(dir.path().into());
+            let found = Cgroup::open(dir.path().into());
             assert_eq!(found.map(|one| one.limit_bytes), limit, "{content}");
         }
     }

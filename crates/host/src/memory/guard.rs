@@ -29,17 +29,17 @@ pub const PROGRESS_PREFIX: &str = "still ";
 const MAX_COMMANDS: usize = 8;
 /// Headroom for the page cache, the kernel and allocations between two checks.
 const RESERVE_BYTES: u64 = 16 << 20;
-const CHECK_EVERY: Duration = Duration::from_millis(10);
-const RETRY_EVERY: Duration = Duration::from_millis(100);
-const REPORT_EVERY: Duration = Duration::from_secs(30);
+const CHECK_INTERVAL: Duration = Duration::from_millis(10);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 /// The running command may hang on a disk. After this time, `kubectl lifeboat` tries another node.
 const MAX_WAIT: Duration = Duration::from_secs(120);
 /// A larger limit, often that of the entire machine, is enough for concurrent commands.
 const MAX_GUARDED_BYTES: u64 = 512 << 20;
 const WATCHER_STACK_BYTES: usize = 128 << 10;
 
-static HAS_TURN: AtomicBool = AtomicBool::new(false);
-static ON_PROGRESS: OnceLock<fn(Progress)> = OnceLock::new();
+static HAS_PERMIT: AtomicBool = AtomicBool::new(false);
+static ON_PROGRESS: OnceLock<fn(CommandKeepalive)> = OnceLock::new();
 
 #[derive(Debug, thiserror::Error)]
 pub enum MemoryError {
@@ -78,7 +78,7 @@ pub struct OutOfMemory {
 
 /// A periodic keepalive message.
 #[derive(Debug, thiserror::Error)]
-pub enum Progress {
+pub enum CommandKeepalive {
     #[error(
         "{PROGRESS_PREFIX}waiting for another command in the backup server's \
          container to finish (commands are queued to limit memory usage)"
@@ -88,7 +88,7 @@ pub enum Progress {
     Working(Duration),
 }
 
-fn report(progress: Progress) {
+fn report(progress: CommandKeepalive) {
     if let Some(on_progress) = ON_PROGRESS.get() {
         on_progress(progress);
     }
@@ -96,59 +96,59 @@ fn report(progress: Progress) {
 
 /// A command's expected memory usage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Weight {
-    /// Uses a few MiB, and waits for other commands only if it calls [`take_turn`].
+pub enum MemoryClass {
+    /// Uses a few MiB, and waits for other commands only if it calls [`acquire_permit`].
     Light,
     /// Reads a database or the change log.
     Heavy,
 }
 
 /// A permit to run a memory-intensive command, released on drop.
-pub struct Turn(Option<File>);
+pub struct MemoryPermit(Option<File>);
 
-impl Drop for Turn {
+impl Drop for MemoryPermit {
     fn drop(&mut self) {
         if self.0.is_some() {
-            HAS_TURN.store(false, Ordering::Relaxed);
+            HAS_PERMIT.store(false, Ordering::Relaxed);
         }
     }
 }
 
-fn shared_with_server() -> Option<Cgroup> {
-    let cgroup = Cgroup::own().filter(|cgroup| cgroup.limit_bytes <= MAX_GUARDED_BYTES)?;
-    let has_server = cgroup.others().iter().any(Process::is_server);
+fn cgroup_shared_with_server() -> Option<Cgroup> {
+    let cgroup = Cgroup::current().filter(|cgroup| cgroup.limit_bytes <= MAX_GUARDED_BYTES)?;
+    let has_server = cgroup.other_processes().iter().any(Process::is_server);
     has_server.then_some(cgroup)
 }
 
 /// Waits until no other command in the container is reading a database or the change log.
-pub fn take_turn() -> Result<Turn, MemoryError> {
-    let cgroup = shared_with_server().filter(|_| !HAS_TURN.load(Ordering::Relaxed));
+pub fn acquire_permit() -> Result<MemoryPermit, MemoryError> {
+    let cgroup = cgroup_shared_with_server().filter(|_| !HAS_PERMIT.load(Ordering::Relaxed));
     let Some(cgroup) = cgroup else {
-        return Ok(Turn(None));
+        return Ok(MemoryPermit(None));
     };
-    let lock = wait_for_turn(&cgroup)?;
-    HAS_TURN.store(true, Ordering::Relaxed);
-    Ok(Turn(Some(lock)))
+    let lock = lock_limit_file(&cgroup)?;
+    HAS_PERMIT.store(true, Ordering::Relaxed);
+    Ok(MemoryPermit(Some(lock)))
 }
 
 /// Queues this command and limits its memory if it shares a memory limit with a server. Later calls
-/// to [`take_turn`] also use `on_progress`. `abort` must exit the process.
-pub fn enter(
-    weight: Weight,
-    on_progress: fn(Progress),
+/// to [`acquire_permit`] also use `on_progress`. `abort` must exit the process.
+pub fn install_guard(
+    weight: MemoryClass,
+    on_progress: fn(CommandKeepalive),
     abort: fn(OutOfMemory) -> !,
-) -> Result<Turn, MemoryError> {
+) -> Result<MemoryPermit, MemoryError> {
     ON_PROGRESS.get_or_init(|| on_progress);
-    let Some(cgroup) = shared_with_server() else {
-        return Ok(Turn(None));
+    let Some(cgroup) = cgroup_shared_with_server() else {
+        return Ok(MemoryPermit(None));
     };
     // Best effort: if the kernel kills individual processes, it should pick this one.
     let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
-    let turn = if weight == Weight::Heavy {
-        take_turn()?
+    let turn = if weight == MemoryClass::Heavy {
+        acquire_permit()?
     } else {
-        refuse_if_crowded(&cgroup)?;
-        Turn(None)
+        check_command_limit(&cgroup)?;
+        MemoryPermit(None)
     };
     limit_allocations(&cgroup).map_err(MemoryError::SetLimit)?;
     let watcher = std::thread::Builder::new().stack_size(WATCHER_STACK_BYTES);
@@ -157,9 +157,9 @@ pub fn enter(
     Ok(turn)
 }
 
-fn refuse_if_crowded(cgroup: &Cgroup) -> Result<(), MemoryError> {
+fn check_command_limit(cgroup: &Cgroup) -> Result<(), MemoryError> {
     let commands = cgroup
-        .others()
+        .other_processes()
         .iter()
         .filter(|one| one.is_command())
         .count();
@@ -171,7 +171,7 @@ fn refuse_if_crowded(cgroup: &Cgroup) -> Result<(), MemoryError> {
 
 /// Locks the cgroup's limit file, which exactly these processes share. This avoids the need for a
 /// writable directory.
-fn wait_for_turn(cgroup: &Cgroup) -> Result<File, MemoryError> {
+fn lock_limit_file(cgroup: &Cgroup) -> Result<File, MemoryError> {
     let failed = |source| MemoryError::Lock {
         path: cgroup.limit_file.clone(),
         source,
@@ -186,23 +186,26 @@ fn wait_for_turn(cgroup: &Cgroup) -> Result<File, MemoryError> {
             Err(error) => return Err(failed(error.into())),
         }
         if next_report.is_zero() {
-            refuse_if_crowded(cgroup)?;
+            check_command_limit(cgroup)?;
         }
         let waited = start.elapsed();
         if waited >= MAX_WAIT {
             return Err(MemoryError::Timeout(waited));
         }
         if waited >= next_report {
-            report(Progress::Waiting);
-            next_report = waited + REPORT_EVERY;
+            report(CommandKeepalive::Waiting);
+            next_report = waited + REPORT_INTERVAL;
         }
-        std::thread::sleep(RETRY_EVERY);
+        std::thread::sleep(RETRY_INTERVAL);
     }
 }
 
 fn limit_allocations(cgroup: &Cgroup) -> rustix::io::Result<()> {
     // Other commands are short-lived, so `watch` accounts for them instead.
-    let lasting = cgroup.others().into_iter().filter(|one| !one.is_command());
+    let lasting = cgroup
+        .other_processes()
+        .into_iter()
+        .filter(|one| !one.is_command());
     let used: u64 = lasting.map(|one| one.anonymous_bytes).sum();
     let free = cgroup.limit_bytes.saturating_sub(used).max(RESERVE_BYTES);
     // A failed allocation aborts the process. A core dump would contain secrets and take memory to
@@ -227,11 +230,11 @@ fn must_exit(own: Process, others: &[Process], limit_bytes: u64) -> bool {
 /// Monitors memory usage and reports progress until the process exits.
 fn watch(cgroup: &Cgroup, abort: fn(OutOfMemory) -> !) {
     let pid = std::process::id();
-    let (start, mut next_report) = (Instant::now(), REPORT_EVERY);
+    let (start, mut next_report) = (Instant::now(), REPORT_INTERVAL);
     let mut cpu_ticks = main_thread_cpu_ticks();
     loop {
         if let Some(own) = Process::new(pid)
-            && must_exit(own, &cgroup.others(), cgroup.limit_bytes)
+            && must_exit(own, &cgroup.other_processes(), cgroup.limit_bytes)
         {
             abort(OutOfMemory {
                 used_bytes: own.anonymous_bytes,
@@ -239,15 +242,15 @@ fn watch(cgroup: &Cgroup, abort: fn(OutOfMemory) -> !) {
             });
         }
         let elapsed = start.elapsed();
-        if HAS_TURN.load(Ordering::Relaxed) && elapsed >= next_report {
-            next_report = elapsed + REPORT_EVERY;
+        if HAS_PERMIT.load(Ordering::Relaxed) && elapsed >= next_report {
+            next_report = elapsed + REPORT_INTERVAL;
             // Stay silent when hung on a disk, so that `kubectl lifeboat` tries another node.
             let before = std::mem::replace(&mut cpu_ticks, main_thread_cpu_ticks());
             if cpu_ticks != before {
-                report(Progress::Working(elapsed));
+                report(CommandKeepalive::Working(elapsed));
             }
         }
-        std::thread::sleep(CHECK_EVERY);
+        std::thread::sleep(CHECK_INTERVAL);
     }
 }
 

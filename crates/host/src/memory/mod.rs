@@ -7,5 +7,6 @@ mod cgroup;
 mod guard;
 
 pub use guard::{
-    MemoryError, OutOfMemory, PROGRESS_PREFIX, Progress, Turn, Weight, enter, take_turn,
+    CommandKeepalive, MemoryClass, MemoryError, MemoryPermit, OutOfMemory, PROGRESS_PREFIX,
+    acquire_permit, install_guard,
 };

@@ -4,7 +4,7 @@
 use serde_json::{Map, Value, json};
 
 /// Fields that are top-level in `v1beta1` and per-version in `v1`, by their names in each.
-const OF_EACH_VERSION: [(&str, &str); 4] = [
+const PER_VERSION_FIELDS: [(&str, &str); 4] = [
     ("validation", "schema"),
     ("subresources", "subresources"),
     ("additionalPrinterColumns", "additionalPrinterColumns"),
@@ -25,7 +25,7 @@ pub(super) fn convert(object: &mut Value) {
         return;
     };
     let first = spec.remove("version");
-    let of_all: Vec<_> = OF_EACH_VERSION
+    let of_all: Vec<_> = PER_VERSION_FIELDS
         .iter()
         .filter_map(|(old, new)| Some((*new, spec.remove(*old)?)))
         .collect();
@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stored_crd_is_shown_as_the_api_server_serves_it() {
+    fn converts_v1beta1_crd_to_v1() {
         let mut crd = json!({
             "apiVersion": "apiextensions.k8s.io/v1beta1", "kind": "CustomResourceDefinition",
             "spec": {

@@ -1,11 +1,11 @@
 //! Decodes protobuf to the JSON that `kubectl get -o json` shows, using the type table.
 
-use super::Unreadable;
-use super::special::special;
-use super::types::{Around, Field, Shape, Type, Types};
+use super::ObjectDecodeError;
+use super::special::decode_special;
+use super::types::{Field, FieldShape, MessageType, TypeModifier, TypeTable};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use etcd_file::wire::{Content, next, varint};
+use etcd_file::wire::{WireValue, next_field, varint};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Number, Value};
 
@@ -23,7 +23,7 @@ pub struct UnknownField {
 }
 
 pub(super) struct Decoder<'t> {
-    pub(super) types: &'t Types<'t>,
+    pub(super) types: &'t TypeTable<'t>,
     pub(super) unknown: Vec<UnknownField>,
     /// The names of the enclosing fields.
     path: Vec<String>,
@@ -32,7 +32,7 @@ pub(super) struct Decoder<'t> {
 type Object = Map<String, Value>;
 
 impl<'t> Decoder<'t> {
-    pub(super) fn new(types: &'t Types<'t>) -> Self {
+    pub(super) fn new(types: &'t TypeTable<'t>) -> Self {
         Decoder {
             types,
             unknown: Vec::new(),
@@ -42,18 +42,18 @@ impl<'t> Decoder<'t> {
 
     pub(super) fn message(
         &mut self,
-        of: &'t Type<'t>,
+        of: &'t MessageType<'t>,
         mut bytes: &[u8],
         out: &mut Object,
-    ) -> Result<(), Unreadable> {
+    ) -> Result<(), ObjectDecodeError> {
         if self.path.len() > MAX_DEPTH {
-            return Err(Unreadable::Damaged(format!(
+            return Err(ObjectDecodeError::Damaged(format!(
                 "nested more than {MAX_DEPTH} levels deep"
             )));
         }
-        let mut contents: Vec<Vec<Content<'_>>> = vec![Vec::new(); of.fields.len()];
+        let mut contents: Vec<Vec<WireValue<'_>>> = vec![Vec::new(); of.fields.len()];
         while !bytes.is_empty() {
-            let (number, content, rest) = next(bytes)?;
+            let (number, content, rest) = next_field(bytes)?;
             bytes = rest;
             let place = of.fields.iter().position(|field| field.number == number);
             match place.and_then(|place| contents.get_mut(place)) {
@@ -64,11 +64,11 @@ impl<'t> Decoder<'t> {
         for (field, contents) in of.fields.iter().zip(contents) {
             match field.name {
                 None => {
-                    let is_pointer = field.shape.outer().is_some();
-                    if let Some(inner) = self.type_of(field.shape, of)
+                    let is_pointer = field.shape.split_modifier().is_some();
+                    if let Some(inner) = self.resolve_type(field.shape, of)
                         && !(is_pointer && contents.is_empty())
                     {
-                        self.message(inner, &joined(&contents), out)?;
+                        self.message(inner, &concat_parts(&contents), out)?;
                     }
                 }
                 Some(name) => {
@@ -84,34 +84,38 @@ impl<'t> Decoder<'t> {
         Ok(())
     }
 
-    pub(super) fn add_unknown(&mut self, number: u64, content: Content<'_>) {
+    pub(super) fn add_unknown(&mut self, number: u64, content: WireValue<'_>) {
         self.unknown.push(UnknownField {
             within: self.path.join("."),
             number,
             content: match content {
-                Content::Number(number) | Content::Fixed(number) => number.to_string(),
-                Content::Bytes(bytes) => BASE64_STANDARD.encode(bytes),
+                WireValue::Number(number) | WireValue::Fixed(number) => number.to_string(),
+                WireValue::Bytes(bytes) => BASE64_STANDARD.encode(bytes),
             },
         });
     }
 
     /// Resolves the type inside a shape's pointers, lists and maps.
-    fn type_of(&self, shape: Shape<'t>, within: &Type<'t>) -> Option<&'t Type<'t>> {
+    fn resolve_type(
+        &self,
+        shape: FieldShape<'t>,
+        within: &MessageType<'t>,
+    ) -> Option<&'t MessageType<'t>> {
         let mut shape = shape;
-        while let Some((_, inner)) = shape.outer() {
+        while let Some((_, inner)) = shape.split_modifier() {
             shape = inner;
         }
-        self.types.named(shape.0, within)
+        self.types.resolve(shape.0, within)
     }
 
     /// Returns `None` if the field is omitted from the JSON.
     fn field(
         &mut self,
         field: &Field<'t>,
-        of: &'t Type<'t>,
-        contents: &[Content<'_>],
-    ) -> Result<Option<Value>, Unreadable> {
-        let Some((around, inner)) = field.shape.outer() else {
+        of: &'t MessageType<'t>,
+        contents: &[WireValue<'_>],
+    ) -> Result<Option<Value>, ObjectDecodeError> {
+        let Some((around, inner)) = field.shape.split_modifier() else {
             let is_zero = |value: &Value| match value {
                 Value::String(text) => text.is_empty(),
                 Value::Number(number) => number.as_f64() == Some(0.0),
@@ -130,7 +134,7 @@ impl<'t> Decoder<'t> {
                 _ => self.value(field.shape, of, contents)?,
             };
             let is_left_out = match is_struct {
-                true => field.omits_zero && joined(contents).is_empty(),
+                true => field.omits_zero && concat_parts(contents).is_empty(),
                 false => field.omits_empty && is_zero(&value),
             };
             return Ok((!is_left_out).then_some(value));
@@ -139,31 +143,33 @@ impl<'t> Decoder<'t> {
             return Ok((!field.omits_empty).then_some(Value::Null));
         }
         let value = match around {
-            Around::Pointer => self.value(inner, of, contents)?,
-            Around::List => {
+            TypeModifier::Pointer => self.value(inner, of, contents)?,
+            TypeModifier::List => {
                 let mut all = Vec::new();
                 for content in contents {
                     self.add_to_list(inner, of, *content, &mut all)?;
                 }
                 all.into()
             }
-            Around::ListInMessage => self.list_in_message(inner, of, &joined(contents))?,
-            Around::Map => self.map(inner, of, contents)?.into(),
+            TypeModifier::ListInMessage => {
+                self.list_in_message(inner, of, &concat_parts(contents))?
+            }
+            TypeModifier::Map => self.map(inner, of, contents)?.into(),
         };
         Ok(Some(value))
     }
 
     fn add_to_list(
         &mut self,
-        shape: Shape<'t>,
-        of: &'t Type<'t>,
-        content: Content<'_>,
+        shape: FieldShape<'t>,
+        of: &'t MessageType<'t>,
+        content: WireValue<'_>,
         all: &mut Vec<Value>,
-    ) -> Result<(), Unreadable> {
-        if let ("int", Content::Bytes(mut packed)) = (shape.0, content) {
+    ) -> Result<(), ObjectDecodeError> {
+        if let ("int", WireValue::Bytes(mut packed)) = (shape.0, content) {
             while !packed.is_empty() {
-                let (number, rest) =
-                    varint(packed).ok_or_else(|| Unreadable::Damaged("truncated number".into()))?;
+                let (number, rest) = varint(packed)
+                    .ok_or_else(|| ObjectDecodeError::Damaged("truncated number".into()))?;
                 all.push(number.cast_signed().into());
                 packed = rest;
             }
@@ -178,13 +184,13 @@ impl<'t> Decoder<'t> {
 
     fn list_in_message(
         &mut self,
-        shape: Shape<'t>,
-        of: &'t Type<'t>,
+        shape: FieldShape<'t>,
+        of: &'t MessageType<'t>,
         mut message: &[u8],
-    ) -> Result<Value, Unreadable> {
+    ) -> Result<Value, ObjectDecodeError> {
         let mut all = Vec::new();
         while !message.is_empty() {
-            let (number, content, rest) = next(message)?;
+            let (number, content, rest) = next_field(message)?;
             message = rest;
             match number {
                 1 => self.add_to_list(shape, of, content, &mut all)?,
@@ -196,32 +202,38 @@ impl<'t> Decoder<'t> {
 
     fn map(
         &mut self,
-        shape: Shape<'t>,
-        of: &'t Type<'t>,
-        entries: &[Content<'_>],
-    ) -> Result<Object, Unreadable> {
+        shape: FieldShape<'t>,
+        of: &'t MessageType<'t>,
+        entries: &[WireValue<'_>],
+    ) -> Result<Object, ObjectDecodeError> {
         let mut all = Map::new();
         for entry in entries {
-            let Content::Bytes(mut entry) = *entry else {
-                return Err(Unreadable::Damaged("a map entry has the wrong type".into()));
+            let WireValue::Bytes(mut entry) = *entry else {
+                return Err(ObjectDecodeError::Damaged(
+                    "a map entry has the wrong type".into(),
+                ));
             };
             let (mut key, mut value) = (String::new(), Vec::new());
             while !entry.is_empty() {
-                let (number, content, rest) = next(entry)?;
+                let (number, content, rest) = next_field(entry)?;
                 entry = rest;
                 match (number, content) {
-                    (1, Content::Bytes(name)) => key = String::from_utf8_lossy(name).into_owned(),
+                    (1, WireValue::Bytes(name)) => key = String::from_utf8_lossy(name).into_owned(),
                     (2, content) => value.push(content),
                     _ => self.add_unknown(number, content),
                 }
             }
             self.path.push(key.clone());
-            let value = match shape.outer() {
+            let value = match shape.split_modifier() {
                 None => self.value(shape, of, &value)?,
-                Some((Around::ListInMessage, inner)) => {
-                    self.list_in_message(inner, of, &joined(&value))?
+                Some((TypeModifier::ListInMessage, inner)) => {
+                    self.list_in_message(inner, of, &concat_parts(&value))?
                 }
-                Some(_) => return Err(Unreadable::Damaged("unexpected map value type".into())),
+                Some(_) => {
+                    return Err(ObjectDecodeError::Damaged(
+                        "unexpected map value type".into(),
+                    ));
+                }
             };
             self.path.pop();
             all.insert(key, value);
@@ -232,16 +244,16 @@ impl<'t> Decoder<'t> {
     /// Decodes a scalar or a message. Empty `contents` yield the zero value.
     fn value(
         &mut self,
-        shape: Shape<'t>,
-        of: &'t Type<'t>,
-        contents: &[Content<'_>],
-    ) -> Result<Value, Unreadable> {
+        shape: FieldShape<'t>,
+        of: &'t MessageType<'t>,
+        contents: &[WireValue<'_>],
+    ) -> Result<Value, ObjectDecodeError> {
         let number = match contents.last() {
-            Some(Content::Number(number) | Content::Fixed(number)) => *number,
+            Some(WireValue::Number(number) | WireValue::Fixed(number)) => *number,
             _ => 0,
         };
         let bytes = match contents.last() {
-            Some(Content::Bytes(bytes)) => *bytes,
+            Some(WireValue::Bytes(bytes)) => *bytes,
             _ => &[],
         };
         Ok(match shape.0 {
@@ -250,15 +262,14 @@ impl<'t> Decoder<'t> {
             "bool" => (number != 0).into(),
             "double" => Number::from_f64(f64::from_bits(number)).into(),
             "bytes" => BASE64_STANDARD.encode(bytes).into(),
-            name => match special(name, bytes) {
+            name => match decode_special(name, bytes) {
                 Some(value) => value?,
                 None => {
-                    let inner = self
-                        .types
-                        .named(name, of)
-                        .ok_or_else(|| Unreadable::Damaged("missing type definition".into()))?;
+                    let inner = self.types.resolve(name, of).ok_or_else(|| {
+                        ObjectDecodeError::Damaged("missing type definition".into())
+                    })?;
                     let mut object = Map::new();
-                    self.message(inner, &joined(contents), &mut object)?;
+                    self.message(inner, &concat_parts(contents), &mut object)?;
                     object.into()
                 }
             },
@@ -267,9 +278,9 @@ impl<'t> Decoder<'t> {
 }
 
 /// Concatenates the parts of a message, which is how protobuf merges them.
-fn joined(contents: &[Content<'_>]) -> Vec<u8> {
+fn concat_parts(contents: &[WireValue<'_>]) -> Vec<u8> {
     let parts = contents.iter().filter_map(|content| match content {
-        Content::Bytes(bytes) => Some(*bytes),
+        WireValue::Bytes(bytes) => Some(*bytes),
         _ => None,
     });
     parts.collect::<Vec<_>>().concat()

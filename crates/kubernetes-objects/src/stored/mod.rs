@@ -12,38 +12,38 @@ pub use decode::UnknownField;
 
 use crate::kind::PROTOBUF;
 use decode::Decoder;
-use etcd_file::wire::{Content, InvalidMessage, first_field, next};
+use etcd_file::wire::{InvalidMessage, WireValue, first_field, next_field};
 use serde_json::{Map, Value};
-use types::Types;
+use types::TypeTable;
 
 const ENCRYPTED: &[u8] = b"k8s:enc:";
 
 #[derive(Debug, Clone, PartialEq)]
-pub struct Stored {
+pub struct DecodedObject {
     pub object: Value,
     /// Fields from a newer Kubernetes version than the type table covers.
     pub unknown: Vec<UnknownField>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Unreadable {
+pub enum ObjectDecodeError {
     #[error("the value is encrypted with {0}")]
-    Encrypted(Encryption),
+    Encrypted(EncryptionPrefix),
     #[error("the value is not a Kubernetes object")]
     Foreign,
     #[error("the value is corrupt: {0}")]
     Damaged(String),
 }
 
-impl From<InvalidMessage> for Unreadable {
+impl From<InvalidMessage> for ObjectDecodeError {
     fn from(error: InvalidMessage) -> Self {
-        Unreadable::Damaged(error.to_string())
+        ObjectDecodeError::Damaged(error.to_string())
     }
 }
 
 /// The parsed `k8s:enc:PROVIDER:VERSION:KEY:` prefix of an encrypted value.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Encryption {
+pub struct EncryptionPrefix {
     /// Such as `aescbc`.
     pub provider: String,
     /// The name of the key, or of the KMS plugin.
@@ -52,7 +52,7 @@ pub struct Encryption {
     pub start: usize,
 }
 
-impl std::fmt::Display for Encryption {
+impl std::fmt::Display for EncryptionPrefix {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{} key {}", self.provider, self.key)
     }
@@ -60,7 +60,7 @@ impl std::fmt::Display for Encryption {
 
 /// Parses a value's encryption prefix. Returns `None` if the value is not encrypted.
 #[must_use]
-pub fn encryption_of(value: &[u8]) -> Option<Encryption> {
+pub fn parse_encryption_prefix(value: &[u8]) -> Option<EncryptionPrefix> {
     let rest = value.strip_prefix(ENCRYPTED)?;
     let mut parts = rest.splitn(4, |byte| *byte == b':');
     let mut text = || {
@@ -71,7 +71,7 @@ pub fn encryption_of(value: &[u8]) -> Option<Encryption> {
     };
     let (provider, _version, key) = (text(), text(), text());
     let left = parts.next().map_or(0, <[u8]>::len);
-    Some(Encryption {
+    Some(EncryptionPrefix {
         provider,
         key,
         start: value.len() - left,
@@ -79,9 +79,9 @@ pub fn encryption_of(value: &[u8]) -> Option<Encryption> {
 }
 
 /// Decodes a value. `revision` is its key's mod revision and becomes the `resourceVersion`.
-pub fn read(value: &[u8], revision: i64) -> Result<Stored, Unreadable> {
-    if let Some(encryption) = encryption_of(value) {
-        return Err(Unreadable::Encrypted(encryption));
+pub fn read(value: &[u8], revision: i64) -> Result<DecodedObject, ObjectDecodeError> {
+    if let Some(encryption) = parse_encryption_prefix(value) {
+        return Err(ObjectDecodeError::Encrypted(encryption));
     }
     let mut stored = match value.strip_prefix(PROTOBUF) {
         Some(message) => read_protobuf(message)?,
@@ -99,17 +99,17 @@ pub fn read(value: &[u8], revision: i64) -> Result<Stored, Unreadable> {
     Ok(stored)
 }
 
-fn read_json(value: &[u8]) -> Result<Stored, Unreadable> {
+fn read_json(value: &[u8]) -> Result<DecodedObject, ObjectDecodeError> {
     if !value.starts_with(b"{") {
-        return Err(Unreadable::Foreign);
+        return Err(ObjectDecodeError::Foreign);
     }
-    let mut object: Value =
-        serde_json::from_slice(value).map_err(|error| Unreadable::Damaged(error.to_string()))?;
+    let mut object: Value = serde_json::from_slice(value)
+        .map_err(|error| ObjectDecodeError::Damaged(error.to_string()))?;
     if object.get("kind").is_none() || object.get("apiVersion").is_none() {
-        return Err(Unreadable::Foreign);
+        return Err(ObjectDecodeError::Foreign);
     }
     crd::convert(&mut object);
-    Ok(Stored {
+    Ok(DecodedObject {
         object,
         unknown: Vec::new(),
     })
@@ -117,24 +117,24 @@ fn read_json(value: &[u8]) -> Result<Stored, Unreadable> {
 
 /// Decodes a `runtime.Unknown`, which wraps the object with its version and kind
 /// (kubernetes/apimachinery: `pkg/runtime/generated.proto`).
-fn read_protobuf(message: &[u8]) -> Result<Stored, Unreadable> {
+fn read_protobuf(message: &[u8]) -> Result<DecodedObject, ObjectDecodeError> {
     let text = |bytes: Option<&[u8]>| {
         let bytes = bytes.unwrap_or_default();
         String::from_utf8_lossy(bytes).into_owned()
     };
-    let meta = first_field(message, 1).ok_or(Unreadable::Foreign)?;
+    let meta = first_field(message, 1).ok_or(ObjectDecodeError::Foreign)?;
     let (api_version, kind) = (text(first_field(meta, 1)), text(first_field(meta, 2)));
     let content = first_field(message, 2).unwrap_or_default();
-    let types = Types::all();
+    let types = TypeTable::all();
     let mut decoder = Decoder::new(types);
     let mut object = Map::new();
-    match types.of_kind(&api_version, &kind) {
+    match types.for_kind(&api_version, &kind) {
         Some(known) => decoder.message(known, content, &mut object)?,
         None => read_unknown_kind(&mut decoder, content, &mut object)?,
     }
     object.insert("apiVersion".into(), api_version.into());
     object.insert("kind".into(), kind.into());
-    Ok(Stored {
+    Ok(DecodedObject {
         object: object.into(),
         unknown: decoder.unknown,
     })
@@ -145,12 +145,12 @@ fn read_unknown_kind(
     decoder: &mut Decoder<'static>,
     mut content: &[u8],
     object: &mut Map<String, Value>,
-) -> Result<(), Unreadable> {
+) -> Result<(), ObjectDecodeError> {
     while !content.is_empty() {
-        let (number, field, rest) = next(content)?;
+        let (number, field, rest) = next_field(content)?;
         content = rest;
         match (number, field, decoder.types.metadata()) {
-            (1, Content::Bytes(bytes), Some(of)) => {
+            (1, WireValue::Bytes(bytes), Some(of)) => {
                 let mut metadata = Map::new();
                 decoder.message(of, bytes, &mut metadata)?;
                 object.insert("metadata".into(), metadata.into());
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn a_config_map_is_shown_as_kubectl_shows_it() {
+    fn decodes_config_map_like_kubectl() {
         let metadata = [
             field(1, b"web"),
             field(3, b"shop"),
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_table_does_not_know_is_named_and_not_lost() {
+    fn preserves_unknown_fields() {
         let object = [field(1, &field(1, b"web")), field(15, b"new")].concat();
         let known = read(&stored("v1", "ConfigMap", &object), 1).unwrap();
         let unknown = [UnknownField {
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn values_that_are_not_readable_objects_say_why() {
+    fn reports_why_a_value_is_unreadable() {
         let damaged = stored("v1", "ConfigMap", b"\x0a\x7f");
         for (value, reason) in [
             (
@@ -239,7 +239,7 @@ mod tests {
             let problem = read(value, 1).unwrap_err().to_string();
             assert!(problem.contains(reason), "{problem}");
         }
-        let encryption = encryption_of(b"k8s:enc:aescbc:v1:key1:\x01\x02:").unwrap();
+        let encryption = parse_encryption_prefix(b"k8s:enc:aescbc:v1:key1:\x01\x02:").unwrap();
         assert_eq!(encryption.start, 23);
     }
 }

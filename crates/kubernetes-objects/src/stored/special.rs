@@ -1,13 +1,16 @@
 //! Decodes types that have a custom JSON form (kubernetes/apimachinery: `pkg/apis/meta/v1`,
 //! `pkg/api/resource`, `pkg/util/intstr`, `pkg/runtime`).
 
-use super::Unreadable;
-use etcd_file::wire::{Content, first_field, next};
+use super::ObjectDecodeError;
+use etcd_file::wire::{WireValue, first_field, next_field};
 use jiff::Timestamp;
 use serde_json::Value;
 
 /// Returns `None` if `name` is not one of the special types.
-pub(super) fn special(name: &str, message: &[u8]) -> Option<Result<Value, Unreadable>> {
+pub(super) fn decode_special(
+    name: &str,
+    message: &[u8],
+) -> Option<Result<Value, ObjectDecodeError>> {
     Some(match name {
         "Time" => time(message, 1_000_000_000, "%Y-%m-%dT%H:%M:%SZ"),
         "MicroTime" => time(message, 1000, "%Y-%m-%dT%H:%M:%S%.6fZ"),
@@ -22,8 +25,9 @@ pub(super) fn special(name: &str, message: &[u8]) -> Option<Result<Value, Unread
         }),
         "Json" => match first_field(message, 1) {
             None | Some([]) => Ok(Value::Null),
-            Some(raw) => serde_json::from_slice(raw)
-                .map_err(|error| Unreadable::Damaged(format!("invalid embedded JSON: {error}"))),
+            Some(raw) => serde_json::from_slice(raw).map_err(|error| {
+                ObjectDecodeError::Damaged(format!("invalid embedded JSON: {error}"))
+            }),
         },
         _ => return None,
     })
@@ -39,8 +43,8 @@ fn text(message: &[u8], field: u64) -> String {
 
 fn number(mut message: &[u8], wanted: u64) -> i64 {
     let mut found = 0;
-    while let Ok((field, content, rest)) = next(message) {
-        if let (true, Content::Number(number)) = (field == wanted, content) {
+    while let Ok((field, content, rest)) = next_field(message) {
+        if let (true, WireValue::Number(number)) = (field == wanted, content) {
             found = number.cast_signed();
         }
         message = rest;
@@ -49,15 +53,16 @@ fn number(mut message: &[u8], wanted: u64) -> i64 {
 }
 
 /// Formats a message of seconds and nanoseconds. An unset time has neither field.
-fn time(message: &[u8], precision: i64, format: &str) -> Result<Value, Unreadable> {
+fn time(message: &[u8], precision: i64, format: &str) -> Result<Value, ObjectDecodeError> {
     if is_empty(message) {
         return Ok(Value::Null);
     }
     let (seconds, nanoseconds) = (number(message, 1), number(message, 2));
     let nanoseconds = i32::try_from(nanoseconds - nanoseconds % precision).unwrap_or_default();
     let time = Timestamp::new(seconds, nanoseconds);
-    let time =
-        time.map_err(|_| Unreadable::Damaged(format!("Unix timestamp {seconds} is out of range")))?;
+    let time = time.map_err(|_| {
+        ObjectDecodeError::Damaged(format!("Unix timestamp {seconds} is out of range"))
+    })?;
     Ok(time.strftime(format).to_string().into())
 }
 
@@ -94,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_read_as_go_writes_them() {
+    fn formats_durations_like_go() {
         for (nanoseconds, expected) in [
             (0, "0s"),
             (15, "15ns"),
@@ -112,7 +117,7 @@ mod tests {
 
     #[test]
     fn times_have_the_precision_of_their_type() {
-        let time = |name, message: &[u8]| special(name, message).unwrap();
+        let time = |name, message: &[u8]| decode_special(name, message).unwrap();
         // 1763781300.123456789
         let message = b"\x08\xb4\xd5\x84\xc9\x06\x10\x95\x9a\xef\x3a";
         assert_eq!(time("Time", message).unwrap(), "2025-11-22T03:15:00Z");

@@ -15,10 +15,10 @@ const TABLE: &str = include_str!("types.txt");
 
 /// A field's type as the table writes it, such as `[]string`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Shape<'t>(pub(super) &'t str);
+pub(super) struct FieldShape<'t>(pub(super) &'t str);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Around {
+pub(super) enum TypeModifier {
     Pointer,
     List,
     /// A message whose first field is the list.
@@ -26,17 +26,17 @@ pub(super) enum Around {
     Map,
 }
 
-impl<'t> Shape<'t> {
+impl<'t> FieldShape<'t> {
     /// Splits off the outermost pointer, list or map.
-    pub(super) fn outer(self) -> Option<(Around, Shape<'t>)> {
+    pub(super) fn split_modifier(self) -> Option<(TypeModifier, FieldShape<'t>)> {
         [
-            ("*", Around::Pointer),
-            ("[]", Around::List),
-            ("[1]", Around::ListInMessage),
-            ("{}", Around::Map),
+            ("*", TypeModifier::Pointer),
+            ("[]", TypeModifier::List),
+            ("[1]", TypeModifier::ListInMessage),
+            ("{}", TypeModifier::Map),
         ]
         .into_iter()
-        .find_map(|(sign, around)| Some((around, Shape(self.0.strip_prefix(sign)?))))
+        .find_map(|(sign, around)| Some((around, FieldShape(self.0.strip_prefix(sign)?))))
     }
 }
 
@@ -45,7 +45,7 @@ pub(super) struct Field<'t> {
     pub(super) number: u64,
     /// The JSON name, or `None` for an inlined struct.
     pub(super) name: Option<&'t str>,
-    pub(super) shape: Shape<'t>,
+    pub(super) shape: FieldShape<'t>,
     /// `omitempty` in Go.
     pub(super) omits_empty: bool,
     /// `omitzero` in Go.
@@ -53,26 +53,26 @@ pub(super) struct Field<'t> {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Type<'t> {
+pub(super) struct MessageType<'t> {
     package: &'t str,
     pub(super) fields: Vec<Field<'t>>,
 }
 
-pub(super) struct Types<'t> {
+pub(super) struct TypeTable<'t> {
     kinds: HashMap<(&'t str, &'t str), &'t str>,
-    types: HashMap<&'t str, Type<'t>>,
+    types: HashMap<&'t str, MessageType<'t>>,
 }
 
-impl Types<'static> {
+impl TypeTable<'static> {
     pub(super) fn all() -> &'static Self {
-        static ALL: OnceLock<Types<'static>> = OnceLock::new();
-        ALL.get_or_init(|| Types::parse(TABLE))
+        static ALL: OnceLock<TypeTable<'static>> = OnceLock::new();
+        ALL.get_or_init(|| TypeTable::parse(TABLE))
     }
 }
 
-impl<'t> Types<'t> {
+impl<'t> TypeTable<'t> {
     fn parse(table: &'t str) -> Self {
-        let mut all = Types {
+        let mut all = TypeTable {
             kinds: HashMap::new(),
             types: HashMap::new(),
         };
@@ -88,14 +88,14 @@ impl<'t> Types<'t> {
                     current = name;
                     let package = name.rsplit_once('.').map_or("", |(package, _)| package);
                     let fields = Vec::new();
-                    all.types.insert(name, Type { package, fields });
+                    all.types.insert(name, MessageType { package, fields });
                 }
                 [number, name, shape, flags @ ..] => {
                     let has = |flag| flags.iter().any(|flags| flags.contains(flag));
                     let field = Field {
                         number: number.parse().unwrap_or_default(),
                         name: Some(*name).filter(|name| *name != "^"),
-                        shape: Shape(shape),
+                        shape: FieldShape(shape),
                         omits_empty: has('?'),
                         omits_zero: has('0'),
                     };
@@ -107,19 +107,19 @@ impl<'t> Types<'t> {
         all
     }
 
-    pub(super) fn of_kind(&self, api_version: &str, kind: &str) -> Option<&Type<'t>> {
+    pub(super) fn for_kind(&self, api_version: &str, kind: &str) -> Option<&MessageType<'t>> {
         self.types.get(self.kinds.get(&(api_version, kind))?)
     }
 
     /// Resolves a type name. A leading dot refers to the package of `within`.
-    pub(super) fn named(&self, name: &str, within: &Type<'t>) -> Option<&Type<'t>> {
+    pub(super) fn resolve(&self, name: &str, within: &MessageType<'t>) -> Option<&MessageType<'t>> {
         match name.strip_prefix('.') {
             Some(_) => self.types.get(&*[within.package, name].concat()),
             None => self.types.get(name),
         }
     }
 
-    pub(super) fn metadata(&self) -> Option<&Type<'t>> {
+    pub(super) fn metadata(&self) -> Option<&MessageType<'t>> {
         self.types.get("meta/v1.ObjectMeta")
     }
 }
@@ -129,8 +129,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_table_is_whole() {
-        let all = Types::all();
+    fn table_references_resolve() {
+        let all = TypeTable::all();
         assert!(all.kinds.len() > 150, "{}", all.kinds.len());
         for name in all.kinds.values() {
             assert!(all.types.contains_key(name), "{name}");
@@ -139,13 +139,13 @@ mod tests {
             for field in &one.fields {
                 assert!(field.number > 0, "{name}: {field:?}");
                 let mut shape = field.shape;
-                while let Some((_, inner)) = shape.outer() {
+                while let Some((_, inner)) = shape.split_modifier() {
                     shape = inner;
                 }
                 let is_type = shape.0.contains('.');
                 assert_eq!(
                     is_type,
-                    all.named(shape.0, one).is_some(),
+                    all.resolve(shape.0, one).is_some(),
                     "{name}: {field:?}"
                 );
             }

@@ -8,19 +8,19 @@ use std::io::{IsTerminal, Write};
 
 /// Asks for confirmation unless it was given in advance.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Consent {
+pub(crate) struct Confirmation {
     /// Set by `--yes`.
     pub(crate) is_given: bool,
 }
 
-impl Consent {
+impl Confirmation {
     /// Requires the user to type the local member's name, to guard against using the wrong node.
-    pub(crate) fn ask(self, member: &str, what: &str) -> anyhow::Result<()> {
-        self.ask_for("the name of this member", member, what)
+    pub(crate) fn confirm_member(self, member: &str, what: &str) -> anyhow::Result<()> {
+        self.confirm_word("the name of this member", member, what)
     }
 
     /// Requires the user to type `word`, which the prompt describes as `called`.
-    pub(crate) fn ask_for(self, called: &str, word: &str, what: &str) -> anyhow::Result<()> {
+    pub(crate) fn confirm_word(self, called: &str, word: &str, what: &str) -> anyhow::Result<()> {
         if self.is_given {
             return Ok(());
         }

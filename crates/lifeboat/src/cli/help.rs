@@ -3,9 +3,9 @@
 use clap::{Command, Parser};
 
 /// A heading and the names of the commands under it.
-type Group = (&'static str, &'static [&'static str]);
+type CommandGroup = (&'static str, &'static [&'static str]);
 
-pub(crate) const GROUPS: &[Group] = &[
+pub(crate) const GROUPS: &[CommandGroup] = &[
     (
         "Backup commands",
         &[
@@ -51,7 +51,7 @@ pub(crate) const GROUPS: &[Group] = &[
 ];
 
 #[cfg(feature = "kubernetes")]
-pub(crate) const PLUGIN_GROUPS: &[Group] = &[
+pub(crate) const PLUGIN_GROUPS: &[CommandGroup] = &[
     ("Backup commands", &["backup", "list", "hold", "export"]),
     ("Recovery commands", &["restore", "runbook"]),
     ("History commands", &["get", "history", "diff"]),
@@ -63,14 +63,14 @@ pub(crate) const PLUGIN_GROUPS: &[Group] = &[
 ];
 
 /// Parses the arguments of this process, and exits after `--help` or a usage error.
-pub(crate) fn parse<P: Parser>(groups: &[Group]) -> P {
-    let mut command = grouped(P::command(), groups);
+pub(crate) fn parse<P: Parser>(groups: &[CommandGroup]) -> P {
+    let mut command = with_grouped_help(P::command(), groups);
     let matches = command.get_matches_mut();
     P::from_arg_matches(&matches).unwrap_or_else(|error| error.format(&mut command).exit())
 }
 
 /// Applies the grouped help template, omitting commands whose feature is disabled.
-fn grouped(command: Command, groups: &[Group]) -> Command {
+fn with_grouped_help(command: Command, groups: &[CommandGroup]) -> Command {
     let styles = command.get_styles();
     let (header, literal) = (styles.get_header(), styles.get_literal());
     let names = groups.iter().flat_map(|(_, names)| *names);

@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_somebody_wrote_can_not_forge_a_row_or_command_a_terminal() {
+    fn untrusted_text_is_escaped() {
         let name = "\u{1b}[2Jx\ny\u{202e}";
         assert_eq!(one_line(name), "\\u{1b}[2Jx\\ny\\u{202e}");
         let table = table(["NAME"], [[one_line(name)]]);
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cause_is_told_once() {
+    fn causes_are_not_repeated() {
         let cause = std::io::Error::other("no room");
         let outer = anyhow::Error::new(cause).context("writing x: no room");
         assert_eq!(

@@ -1,14 +1,14 @@
 //! Shows progress on a terminal.
 
-use disk::progress::Monitor;
+use disk::progress::ProgressMonitor;
 use indicatif::{ProgressBar, ProgressStyle};
 use std::ops::ControlFlow;
 
 /// A progress bar on standard error. It prints nothing if standard error is not a terminal.
 #[derive(Clone)]
-pub(crate) struct Bar(ProgressBar);
+pub(crate) struct TerminalProgress(ProgressBar);
 
-impl Bar {
+impl TerminalProgress {
     pub(crate) fn new() -> Self {
         let bar = ProgressBar::no_length();
         if let Ok(style) = ProgressStyle::with_template(
@@ -16,11 +16,11 @@ impl Bar {
         ) {
             bar.set_style(style);
         }
-        Bar(bar)
+        TerminalProgress(bar)
     }
 }
 
-impl Bar {
+impl TerminalProgress {
     /// Prints a line above the bar.
     pub(crate) fn print(&self, line: &str) {
         self.0.suspend(|| eprintln!("{line}"));
@@ -31,7 +31,7 @@ impl Bar {
     }
 }
 
-impl Monitor for Bar {
+impl ProgressMonitor for TerminalProgress {
     fn step(&self, name: &'static str, total_bytes: u64) {
         self.0.reset();
         self.0.set_length(total_bytes);
@@ -44,6 +44,6 @@ impl Monitor for Bar {
     }
 
     fn finish(&self) {
-        Bar::finish(self);
+        TerminalProgress::finish(self);
     }
 }

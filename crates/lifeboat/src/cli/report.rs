@@ -2,9 +2,9 @@
 
 use super::color::Painter;
 use super::output;
-use repository::verify::report::{Check, Report};
+use repository::verify::report::{VerifyCheck, VerifyReport};
 
-pub(crate) fn for_people(name: &str, report: &Report) -> String {
+pub(crate) fn format_report(name: &str, report: &VerifyReport) -> String {
     let passed = |name: &str, ok| {
         let mut checks = report.checks.iter();
         checks.any(|check| check.name == name && check.ok == ok)
@@ -37,9 +37,9 @@ pub(crate) fn for_people(name: &str, report: &Report) -> String {
     );
     text += &painter.columns(&checks, &["RESULT"]);
     for check in &report.checks {
-        text += &findings(check);
+        text += &format_findings(check);
     }
-    let numbers = numbers(report);
+    let numbers = summary_rows(report);
     if !numbers.is_empty() {
         text += "\n";
         text += output::table(["", ""], numbers).trim_start();
@@ -48,7 +48,7 @@ pub(crate) fn for_people(name: &str, report: &Report) -> String {
 }
 
 /// Formats a check's errors and warnings, one per line.
-fn findings(check: &Check) -> String {
+fn format_findings(check: &VerifyCheck) -> String {
     let mut text = String::new();
     for (kind, lines) in [("error", &check.errors), ("warning", &check.warnings)] {
         let kind = Painter::stdout().status(kind);
@@ -62,7 +62,7 @@ fn findings(check: &Check) -> String {
     text
 }
 
-fn numbers(report: &Report) -> Vec<[String; 2]> {
+fn summary_rows(report: &VerifyReport) -> Vec<[String; 2]> {
     let mut rows = Vec::new();
     let mut row = |name: &str, value: Option<String>| {
         if let Some(value) = value {

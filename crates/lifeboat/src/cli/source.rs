@@ -1,28 +1,31 @@
 //! Resolves a backup argument: a name, a path, or an off-site URL such as `s3://BUCKET/PREFIX`.
 
 use super::ask;
-use restore::{Chosen, FoundPoint, LATEST, QUESTION, Wanted, choose, find_point};
+use restore::{
+    INCARNATION_PROMPT, LATEST, RecoveryTarget, ResolvedRecoveryPoint, SelectedSnapshot,
+    resolve_recovery_point, resolve_snapshot,
+};
 use std::ffi::OsStr;
 use std::path::Path;
 
 #[cfg(feature = "offsite")]
 use {
     super::output,
-    super::progress_bar::Bar,
-    super::work::Work,
+    super::progress_bar::TerminalProgress,
+    super::work::SignalGuard,
     backup::stop::UntilStopped,
     disk::durable_file,
     disk::hidden_dir::HiddenDir,
     offsite::download::error::FetchError,
     offsite::download::foreign_snapshots,
     offsite::encryption::Identities,
-    offsite::format::{Holder, LineageId},
-    offsite::select::notice::Notice,
+    offsite::format::{Lineage, LineageId},
+    offsite::select::notice::SelectionNotice,
     offsite::select::request::{BackupRequest, DownloadOptions},
     offsite::store::{Store, StoreSettings, StoreUrl},
-    repository::directory::time_of_name,
+    repository::directory::parse_backup_time,
     repository::transfer::TransferError,
-    repository::verify::report::Report,
+    repository::verify::report::VerifyReport,
     std::path::PathBuf,
 };
 
@@ -38,54 +41,56 @@ pub(crate) struct SourceArgs {
 }
 
 /// A resolved backup or snapshot. Dropping it removes any temporary download.
-pub(crate) struct Source {
-    pub(crate) chosen: Chosen,
+pub(crate) struct ResolvedSource {
+    pub(crate) chosen: SelectedSnapshot,
     /// A URL that identifies exactly this off-site backup, on any machine.
     pub(crate) url: Option<String>,
     #[cfg(feature = "offsite")]
-    _fetched: Option<Fetched>,
+    _fetched: Option<TempDownload>,
 }
 
 impl SourceArgs {
     /// Resolves `text` to a snapshot. An off-site backup is downloaded to a hidden directory in
     /// `dir`.
-    pub(crate) fn find(
+    pub(crate) fn resolve(
         &self,
         text: impl AsRef<OsStr>,
         root: &Path,
         dir: &Path,
-    ) -> anyhow::Result<Source> {
-        self.find_before(text.as_ref(), root, dir, None)
+    ) -> anyhow::Result<ResolvedSource> {
+        self.resolve_before(text.as_ref(), root, dir, None)
     }
 
     /// Like `find`, but selects an off-site backup no later than `moment`.
     #[cfg(feature = "offsite")]
-    fn find_before(
+    fn resolve_before(
         &self,
         text: &OsStr,
         root: &Path,
         dir: &Path,
-        moment: Option<Wanted>,
-    ) -> anyhow::Result<Source> {
+        moment: Option<RecoveryTarget>,
+    ) -> anyhow::Result<ResolvedSource> {
         // A path may be arbitrary bytes, but a URL must be UTF-8.
-        let copy = text.to_str().map(|text| NamedCopy::parse(text, moment));
+        let copy = text
+            .to_str()
+            .map(|text| OffsiteBackupUrl::parse(text, moment));
         let Some(copy) = copy.transpose()?.flatten() else {
-            return Ok(Source {
-                chosen: meant(choose(text, root)?, root)?,
+            return Ok(ResolvedSource {
+                chosen: disambiguate_latest(resolve_snapshot(text, root)?, root)?,
                 url: None,
                 _fetched: None,
             });
         };
         let scratch = durable_file::create_dir_all(dir)
-            .and_then(|()| HiddenDir::create(dir, "", COPY, str::is_empty));
+            .and_then(|()| HiddenDir::create(dir, "", DOWNLOAD_DIR_PREFIX, str::is_empty));
         let scratch = scratch.map_err(|error| {
             anyhow::anyhow!("cannot create a directory in {}: {error}", dir.display())
         })?;
-        let fetched = Fetched(scratch);
-        let (path, url) = match copy.snapshot_of_another_tool(&fetched.0.path)? {
+        let fetched = TempDownload(scratch);
+        let (path, url) = match copy.download_foreign_snapshot(&fetched.0.path)? {
             Some(snapshot) => (snapshot, None),
             None => {
-                let path = copy.bring(self.offsite_key.as_deref(), &fetched.0.path);
+                let path = copy.download_to(self.offsite_key.as_deref(), &fetched.0.path);
                 let path = path.map_err(|error| match error.downcast_ref() {
                     Some(FetchError::Write { .. }) => anyhow::anyhow!(
                         "{error}\nOff-site backups are downloaded to a temporary directory \
@@ -96,12 +101,12 @@ impl SourceArgs {
                     ),
                     _ => error,
                 })?;
-                let url = copy.url_of(&path);
+                let url = copy.exact_url(&path);
                 (path, url)
             }
         };
-        Ok(Source {
-            chosen: choose(&path, root)?,
+        Ok(ResolvedSource {
+            chosen: resolve_snapshot(&path, root)?,
             url,
             _fetched: Some(fetched),
         })
@@ -113,50 +118,50 @@ impl SourceArgs {
         text: &OsStr,
         root: &Path,
         _: &Path,
-        _: Option<Wanted>,
-    ) -> anyhow::Result<Source> {
-        let chosen = meant(choose(text, root)?, root)?;
-        Ok(Source { chosen, url: None })
+        _: Option<RecoveryTarget>,
+    ) -> anyhow::Result<ResolvedSource> {
+        let chosen = disambiguate_latest(resolve_snapshot(text, root)?, root)?;
+        Ok(ResolvedSource { chosen, url: None })
     }
 
     /// Like `find`, but also locates `moment` in the change log in `root`. `latest` then means the
     /// most recent backup before that point.
-    pub(crate) fn find_at(
+    pub(crate) fn resolve_at(
         &self,
         text: &OsStr,
         root: &Path,
         dir: &Path,
-        moment: Option<Wanted>,
-    ) -> anyhow::Result<(Source, Option<FoundPoint>)> {
+        moment: Option<RecoveryTarget>,
+    ) -> anyhow::Result<(ResolvedSource, Option<ResolvedRecoveryPoint>)> {
         let Some(moment) = moment else {
-            return Ok((self.find(text, root, dir)?, None));
+            return Ok((self.resolve(text, root, dir)?, None));
         };
         if text != LATEST {
-            let source = self.find_before(text, root, dir, Some(moment))?;
+            let source = self.resolve_before(text, root, dir, Some(moment))?;
             let backup = &source.chosen.path;
-            let found = find_point(root, Some(backup), moment, &|_| true)?;
+            let found = resolve_recovery_point(root, Some(backup), moment, &|_| true)?;
             return Ok((source, Some(found)));
         }
-        let found = find_point(root, None, moment, &|_| true)?;
-        let source = self.find(&found.backup, root, dir)?;
+        let found = resolve_recovery_point(root, None, moment, &|_| true)?;
+        let source = self.resolve(&found.backup, root, dir)?;
         Ok((source, Some(found)))
     }
 
     /// Downloads an off-site backup into the backup directory, where it remains, and returns its
     /// path. Returns `text` unchanged if it is not a URL.
     #[cfg(feature = "offsite")]
-    pub(crate) fn bring_to(
+    pub(crate) fn download_if_url(
         &self,
         text: &str,
         root: &Path,
-        moment: Option<Wanted>,
+        moment: Option<RecoveryTarget>,
     ) -> anyhow::Result<String> {
-        let Some(copy) = NamedCopy::parse(text, moment)? else {
+        let Some(copy) = OffsiteBackupUrl::parse(text, moment)? else {
             return Ok(text.into());
         };
         durable_file::create_dir_all(root)
             .map_err(|error| anyhow::anyhow!("cannot create {}: {error}", root.display()))?;
-        let path = match copy.bring(self.offsite_key.as_deref(), root) {
+        let path = match copy.download_to(self.offsite_key.as_deref(), root) {
             // Already downloaded, for example by a --dry-run.
             Err(error) => match error.downcast::<FetchError>()? {
                 FetchError::Brought { place } => place,
@@ -185,7 +190,7 @@ impl SourceArgs {
         &self,
         text: &str,
         _: &Path,
-        _: Option<Wanted>,
+        _: Option<RecoveryTarget>,
     ) -> anyhow::Result<String> {
         Ok(text.into())
     }
@@ -197,16 +202,16 @@ pub(crate) fn download(
     request: &BackupRequest<'_>,
     store: &dyn Store,
     options: &DownloadOptions<'_>,
-) -> anyhow::Result<(PathBuf, Report)> {
-    let notify = |notice: Notice<'_>| output::note(&notice.to_string());
+) -> anyhow::Result<(PathBuf, VerifyReport)> {
+    let notify = |notice: SelectionNotice<'_>| output::note(&notice.to_string());
     let selection = request.select(
         store,
         options,
         &|question, choices| Ok(ask::choose(question, choices)?.into()),
         &notify,
     )?;
-    let bar = Bar::new();
-    let work = Work::begin()?;
+    let bar = TerminalProgress::new();
+    let work = SignalGuard::new()?;
     let monitor = UntilStopped(work.stop.clone(), bar.clone());
     let fetched = request.download(
         store,
@@ -232,46 +237,46 @@ pub(crate) fn download(
 }
 
 /// Asks which backup `latest` means if it is ambiguous because etcd was reset or restored.
-fn meant(chosen: Chosen, root: &Path) -> anyhow::Result<Chosen> {
+fn disambiguate_latest(chosen: SelectedSnapshot, root: &Path) -> anyhow::Result<SelectedSnapshot> {
     let several = chosen.latest.as_ref().filter(|one| !one.others.is_empty());
     let Some(latest) = several else {
         return Ok(chosen);
     };
-    Ok(Chosen {
-        path: root.join(ask::choose(QUESTION, &latest.options())?),
+    Ok(SelectedSnapshot {
+        path: root.join(ask::choose(INCARNATION_PROMPT, &latest.options())?),
         latest: None,
         ..chosen
     })
 }
 
 #[cfg(feature = "offsite")]
-struct Fetched(HiddenDir);
+struct TempDownload(HiddenDir);
 
 #[cfg(feature = "offsite")]
-const COPY: &str = "etcd-lifeboat-copy-";
+const DOWNLOAD_DIR_PREFIX: &str = "etcd-lifeboat-copy-";
 
 #[cfg(feature = "offsite")]
-impl Drop for Fetched {
+impl Drop for TempDownload {
     fn drop(&mut self) {
         // If removal fails, the leftover directory is hidden and clearly named.
-        let _ = durable_file::remove_dir(&self.0.path);
+        let _ = durable_file::remove_recursive(&self.0.path);
     }
 }
 
 /// A parsed off-site backup URL.
 #[cfg(feature = "offsite")]
-struct NamedCopy<'n> {
+struct OffsiteBackupUrl<'n> {
     place: StoreUrl,
     backup: Option<&'n str>,
     node: Option<&'n str>,
     /// If several backups match, selects the most recent one up to this point.
-    moment: Option<Wanted>,
+    moment: Option<RecoveryTarget>,
 }
 
 #[cfg(feature = "offsite")]
-impl<'n> NamedCopy<'n> {
+impl<'n> OffsiteBackupUrl<'n> {
     /// Returns `None` if `text` is not a URL.
-    fn parse(text: &'n str, moment: Option<Wanted>) -> anyhow::Result<Option<Self>> {
+    fn parse(text: &'n str, moment: Option<RecoveryTarget>) -> anyhow::Result<Option<Self>> {
         if !text.contains("://") {
             return Ok(None);
         }
@@ -282,7 +287,7 @@ impl<'n> NamedCopy<'n> {
         let is_backup = |which: &&str| {
             // The name may have a revision suffix.
             let name = which.rsplit_once("-r").map_or(*which, |(name, _)| name);
-            time_of_name(name).is_some()
+            parse_backup_time(name).is_some()
         };
         let (node, backup) = match which.and_then(|which| which.split_once('/')) {
             Some((node, backup)) => (Some(node), Some(backup)),
@@ -291,7 +296,7 @@ impl<'n> NamedCopy<'n> {
                 which.filter(is_backup),
             ),
         };
-        Ok(Some(NamedCopy {
+        Ok(Some(OffsiteBackupUrl {
             place: place.parse()?,
             backup,
             node,
@@ -301,29 +306,31 @@ impl<'n> NamedCopy<'n> {
 
     /// Returns the exact URL of a downloaded backup. The URL as given could select a different
     /// backup on another node or a minute later.
-    fn url_of(&self, brought: &Path) -> Option<String> {
-        let record = restore::Source::open(brought).ok()?.record?;
+    fn exact_url(&self, brought: &Path) -> Option<String> {
+        let record = restore::RestoreSource::open(brought).ok()?.record?;
         let (name, revision) = (brought.file_name()?.display(), record.snapshot.revision);
         // Spell the node name as the store does.
-        let Holder { node, .. } = Holder::of(0, &record.node, LineageId(0));
+        let Lineage { node, .. } = Lineage::new(0, &record.node, LineageId(0));
         Some(format!("{}#{node}/{name}-r{revision}", self.place))
     }
 
     /// Downloads the snapshot if the URL refers to one from another tool, such as k3s.
-    fn snapshot_of_another_tool(&self, to: &Path) -> anyhow::Result<Option<PathBuf>> {
-        let bar = Bar::new();
+    fn download_foreign_snapshot(&self, to: &Path) -> anyhow::Result<Option<PathBuf>> {
+        let bar = TerminalProgress::new();
         let fetched = foreign_snapshots::fetch(&self.place, &StoreSettings::default(), to, &bar);
         bar.finish();
         Ok(fetched?)
     }
 
-    fn bring(&self, key: Option<&Path>, to: &Path) -> anyhow::Result<PathBuf> {
+    fn download_to(&self, key: Option<&Path>, to: &Path) -> anyhow::Result<PathBuf> {
         let identities = key.map(Identities::read).transpose()?;
         let settings = StoreSettings::default();
         let store = self.place.open(&settings)?;
         let (not_after, not_above) = match self.moment {
-            Some(Wanted::Time(time)) => (Some(time), None),
-            Some(Wanted::Revision(revision)) if self.backup.is_none() => (None, Some(revision)),
+            Some(RecoveryTarget::Time(time)) => (Some(time), None),
+            Some(RecoveryTarget::Revision(revision)) if self.backup.is_none() => {
+                (None, Some(revision))
+            }
             _ => (None, None),
         };
         let wanted = BackupRequest {

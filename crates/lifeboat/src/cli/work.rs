@@ -10,40 +10,40 @@ const INTERRUPTED: i32 = 130;
 
 /// Delays exit after a signal so that its holder can clean up. The process still exits after
 /// `STOP_WITHIN` in case the holder hangs, or immediately if no guard exists.
-pub(crate) struct Work {
+pub(crate) struct SignalGuard {
     pub(crate) stop: Stop,
 }
 
-static AT_WORK: AtomicUsize = AtomicUsize::new(0);
+static ACTIVE_GUARDS: AtomicUsize = AtomicUsize::new(0);
 
-impl Work {
-    pub(crate) fn begin() -> anyhow::Result<Self> {
+impl SignalGuard {
+    pub(crate) fn new() -> anyhow::Result<Self> {
         static STOP: Mutex<Option<Stop>> = Mutex::new(None);
         let mut known = STOP.lock().unwrap_or_else(PoisonError::into_inner);
         let stop = match &*known {
             Some(stop) => stop.clone(),
-            None => known.insert(watched()?).clone(),
+            None => known.insert(spawn_signal_watcher()?).clone(),
         };
-        AT_WORK.fetch_add(1, Ordering::Relaxed);
-        Ok(Work { stop })
+        ACTIVE_GUARDS.fetch_add(1, Ordering::Relaxed);
+        Ok(SignalGuard { stop })
     }
 }
 
-impl Drop for Work {
+impl Drop for SignalGuard {
     fn drop(&mut self) {
-        AT_WORK.fetch_sub(1, Ordering::Relaxed);
+        ACTIVE_GUARDS.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 /// Spawns a thread that waits for a signal and then exits the process.
-fn watched() -> anyhow::Result<Stop> {
+fn spawn_signal_watcher() -> anyhow::Result<Stop> {
     let runtime = runtime()?;
     let stop = runtime.block_on(async { Stop::on_signals() })?;
     let watched = stop.clone();
     std::thread::spawn(move || {
         runtime.block_on(async {
             watched.wait().await;
-            if AT_WORK.load(Ordering::Relaxed) > 0 {
+            if ACTIVE_GUARDS.load(Ordering::Relaxed) > 0 {
                 tokio::time::sleep(STOP_WITHIN).await;
             }
             std::process::exit(INTERRUPTED);

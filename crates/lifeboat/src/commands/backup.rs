@@ -2,19 +2,19 @@
 
 use crate::cli::exit_code;
 use crate::cli::flags::node::NodeArgs;
-use crate::cli::flags::retention::{DEFAULT_NUMBER, RetentionArgs, Type};
+use crate::cli::flags::retention::{DEFAULT_MAX_BACKUPS, RetentionArgs, RetentionTypeArg};
 use crate::cli::output::{self, Format};
-use crate::cli::progress_bar::Bar;
+use crate::cli::progress_bar::TerminalProgress;
 use crate::cli::runtime::runtime;
 use anyhow::Context;
 use backup::stop::{Stop, UntilStopped};
-use backup::{Finished, RunError, RunSettings, Runner};
-use disk::Disk;
+use backup::{BackupRunError, BackupRunSettings, BackupRunner, PublishedBackup};
+use disk::DiskWatchdog;
 use host::sandbox;
 use jiff::Timestamp;
-use policy::metadata::{ON_DEMAND, Record, Trigger, is_origin, names_of};
-use policy::quota::usage::warning;
-use policy::retention::tiers::Keep;
+use policy::metadata::{BackupMetadata, ON_DEMAND, Trigger, is_valid_origin, join_level_names};
+use policy::quota::usage::quota_warning;
+use policy::retention::tiers::RetentionConfig;
 use repository::directory::{DEFAULT_ROOT, Repository, RepositoryError};
 use serde::Serialize;
 use std::path::{Path, PathBuf};
@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use text::escape::counted;
 
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+const LOCK_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Take a verified backup now
 ///
@@ -51,7 +51,7 @@ pub(crate) struct Args {
         default_value = "None",
         help_heading = "Retention"
     )]
-    kind: Type,
+    kind: RetentionTypeArg,
     #[command(flatten)]
     retention: RetentionArgs,
     /// How long to wait if another process has locked the backup directory
@@ -69,7 +69,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         output::error(&problem);
         return Ok(exit_code::USAGE);
     }
-    if !is_origin(&args.origin) {
+    if !is_valid_origin(&args.origin) {
         output::error(&format!(
             "--origin {:?} is invalid: must be a valid Kubernetes object name (lowercase \
              letters, digits, hyphens and dots)",
@@ -77,41 +77,41 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         ));
         return Ok(exit_code::USAGE);
     }
-    let policy = match args.retention.policy(args.kind, DEFAULT_NUMBER) {
+    let policy = match args.retention.policy(args.kind, DEFAULT_MAX_BACKUPS) {
         Ok(policy) => policy,
         Err(problem) => {
             output::error(&problem);
             return Ok(exit_code::USAGE);
         }
     };
-    let runs = args.node.runs(&args.origin, Trigger::Command)?;
+    let runs = args.node.run_settings(&args.origin, Trigger::Command)?;
     let repository = Repository::create(&args.backup_dir)?;
-    if let Err(problem) = sandbox::write_only_below(&args.backup_dir) {
+    if let Err(problem) = sandbox::restrict_writes_to(&args.backup_dir) {
         output::note(&format!(
             "warning: cannot enable the filesystem sandbox: {problem}; continuing without it"
         ));
     }
     let runtime = runtime()?;
-    let bar = Bar::new();
+    let bar = TerminalProgress::new();
     let stop = {
         let _inside = runtime.enter();
         Stop::on_signals().context("cannot install signal handlers")?
     };
-    let maker = Maker {
-        keep: Keep::newest(policy),
+    let maker = BackupTask {
+        keep: RetentionConfig::without_tiers(policy),
         // A timeout that overflows the clock means no deadline.
         deadline: Instant::now().checked_add(args.lock_timeout),
         bar: bar.clone(),
         stop,
     };
     let (made, others) = runtime.block_on(async {
-        let made = maker.make(repository, &runs.main).await;
+        let made = maker.take_backup(repository, &runs.main).await;
         let mut others = Vec::new();
         for settings in &runs.others {
             let name = settings.etcd.clone().unwrap_or_default();
-            let path = Repository::of_other_etcd(&args.backup_dir, &name);
+            let path = Repository::additional_etcd_root(&args.backup_dir, &name);
             let made = match Repository::create(&path) {
-                Ok(repository) => maker.make(repository, settings).await,
+                Ok(repository) => maker.take_backup(repository, settings).await,
                 Err(error) => Err(error.into()),
             };
             others.push((name, made));
@@ -121,20 +121,20 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     // A hung disk must not keep the process alive.
     runtime.shutdown_timeout(Duration::from_millis(200));
     bar.finish();
-    let mut code = exit_code::DONE;
+    let mut code = exit_code::SUCCESS;
     let mut made_others = Vec::new();
     for (name, made) in others {
         match made {
             Ok(made) => made_others.push(made),
             Err(error) => {
                 output::error(&format!("etcd {name}: {error}"));
-                code = exit_code::FAILED;
+                code = exit_code::FAILURE;
             }
         }
     }
     let made = made?;
     let text = match args.output {
-        Format::Json => output::json(&Printed {
+        Format::Json => output::json(&BackupOutput {
             record: &made.record,
             other_etcds: made_others.iter().map(|made| &made.record).collect(),
         })?,
@@ -149,32 +149,32 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
 
 /// The backup's metadata, plus that of any additional etcd instances.
 #[derive(Serialize)]
-struct Printed<'r> {
+struct BackupOutput<'r> {
     #[serde(flatten)]
-    record: &'r Record,
+    record: &'r BackupMetadata,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    other_etcds: Vec<&'r Record>,
+    other_etcds: Vec<&'r BackupMetadata>,
 }
 
 /// Takes backups one at a time.
-struct Maker {
-    keep: Keep,
+struct BackupTask {
+    keep: RetentionConfig,
     /// When to stop waiting for a repository lock.
     deadline: Option<Instant>,
-    bar: Bar,
+    bar: TerminalProgress,
     stop: Stop,
 }
 
-impl Maker {
-    async fn make(
+impl BackupTask {
+    async fn take_backup(
         &self,
         repository: Repository,
-        settings: &RunSettings,
-    ) -> Result<Finished, RunError> {
-        let runner = Runner {
+        settings: &BackupRunSettings,
+    ) -> Result<PublishedBackup, BackupRunError> {
+        let runner = BackupRunner {
             repository,
             has_hung: false,
-            disk: Disk::default(),
+            disk: DiskWatchdog::default(),
             now: Timestamp::now,
             monitor: Arc::new(UntilStopped(self.stop.clone(), self.bar.clone())),
             on_event: {
@@ -185,11 +185,11 @@ impl Maker {
         };
         loop {
             match self.stop.or_end(runner.run(settings, self.keep)).await {
-                Err(RunError::Repository(RepositoryError::Locked { .. }))
+                Err(BackupRunError::Repository(RepositoryError::Locked { .. }))
                     if !self.stop.wanted()
                         && self.deadline.is_none_or(|at| Instant::now() < at) =>
                 {
-                    self.stop.sleep(LOOK_AGAIN).await;
+                    self.stop.sleep(LOCK_RETRY_INTERVAL).await;
                 }
                 made => return made,
             }
@@ -198,7 +198,7 @@ impl Maker {
 }
 
 /// Formats a summary of the backup, followed by one line per warning.
-fn summary(path: &Path, record: &Record) -> String {
+fn summary(path: &Path, record: &BackupMetadata) -> String {
     let snapshot = &record.snapshot;
     let etcd = record.etcd.as_ref();
     let etcd = etcd.map_or_else(String::new, |name| format!("etcd {name}, "));
@@ -208,9 +208,9 @@ fn summary(path: &Path, record: &Record) -> String {
         snapshot.revision,
         counted(snapshot.total_keys, "key"),
         output::bytes(snapshot.size_bytes),
-        names_of(&record.verified, ", "),
+        join_level_names(&record.verified, ", "),
     );
-    let space = warning(snapshot.size_bytes, record.space.as_ref(), Timestamp::now());
+    let space = quota_warning(snapshot.size_bytes, record.space.as_ref(), Timestamp::now());
     let warnings = space.iter().chain(&record.warnings);
     for warning in warnings.map(String::as_str).chain(record.omissions()) {
         text.push_str(&format!("warning: {warning}\n"));

@@ -4,39 +4,39 @@ use crate::cli::exit_code;
 use crate::cli::flags::node::NodeArgs;
 #[cfg(feature = "offsite")]
 use crate::cli::flags::offsite::OffsiteArgs;
-use crate::cli::flags::retention::{RetentionArgs, Type};
+use crate::cli::flags::retention::{RetentionArgs, RetentionTypeArg};
 #[cfg(feature = "kubernetes")]
 use crate::cli::flags::secure_metrics::SecureMetricsArgs;
 use crate::cli::logging::{self, LogFormat};
 use crate::cli::output;
 use crate::cli::runtime::runtime;
 use crate::commands::objects::upgrade_check;
-use host::sandbox;
 use anyhow::Context;
 use backup::node::NodeOptions;
 use backup::stop::Stop;
+use host::sandbox;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 #[cfg(feature = "kubernetes")]
-use policy::metadata::is_origin;
-use policy::retention::tiers::{History, Keep, MAX_PERIODS};
+use policy::metadata::is_valid_origin;
+use policy::retention::tiers::{MAX_PERIODS, RetentionConfig, TieredRetention};
 use policy::schedule::cron;
 use policy::schedule::cron::Schedule;
-use policy::schedule::defrag_window::Window;
+use policy::schedule::defrag_window::DefragWindow;
 use repository::directory::DEFAULT_ROOT;
 #[cfg(feature = "offsite")]
 use server::UploadConfig;
-use server::backup_server::Options;
-use server::{Plan, Settings};
+use server::backup_server::ServerOptions;
+use server::{BackupPlan, ScheduleSettings};
 use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::PathBuf;
 use std::time::Duration;
 
-const DEFAULT_NUMBER: u64 = 3;
+const DEFAULT_MAX_BACKUPS: u64 = 3;
 /// The port is in a range from OpenShift's host port registry (29000 to 29999), below both the
 /// ephemeral ports and Kubernetes NodePorts.
-const LISTEN: &str = "127.0.0.1:29379";
+const DEFAULT_LISTEN_ADDRESS: &str = "127.0.0.1:29379";
 
 /// Take verified backups of this node's etcd on a schedule
 ///
@@ -71,7 +71,7 @@ pub(crate) struct Args {
         default_value = "RetentionNumber",
         help_heading = "Retention"
     )]
-    kind: Type,
+    kind: RetentionTypeArg,
     #[command(flatten)]
     retention: RetentionArgs,
     /// Also keep the first backup of each hour for N hours. Set to 0 to disable [default: 24 with
@@ -87,7 +87,7 @@ pub(crate) struct Args {
     /// zone. The local member is defragmented only if its database has reached 80% of the quota and
     /// would shrink by at least 10%. Only one member is defragmented at a time [default: never]
     #[arg(long, value_name = "HH:MM-HH:MM", help_heading = None)]
-    defragment_between: Option<Window>,
+    defragment_between: Option<DefragWindow>,
     #[command(flatten)]
     node: NodeArgs,
     #[cfg(feature = "offsite")]
@@ -104,7 +104,7 @@ pub(crate) struct Args {
     )]
     follow_backup: Option<String>,
     /// Listen address for /metrics, /healthz and /readyz; port 0 selects a free port
-    #[arg(long, value_name = "ADDRESS", default_value = LISTEN, help_heading = None)]
+    #[arg(long, value_name = "ADDRESS", default_value = DEFAULT_LISTEN_ADDRESS, help_heading = None)]
     listen: SocketAddr,
     #[cfg(feature = "kubernetes")]
     #[command(flatten)]
@@ -145,16 +145,16 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     if args.follow_backup.is_some() {
         server::raise_oom_score();
     }
-    if let Err(problem) = sandbox::write_only_below(&args.backup_path) {
+    if let Err(problem) = sandbox::restrict_writes_to(&args.backup_path) {
         tracing::warn!("cannot enable the filesystem sandbox: {problem}; continuing without it");
     }
-    let options = Options {
+    let options = ServerOptions {
         node,
         backup_path: args.backup_path,
         plan,
         defragment_between: args.defragment_between,
         listen: args.listen,
-        check_upgrade: |backup_path| Ok(upgrade_check::of_node(backup_path)?),
+        check_upgrade: |backup_path| Ok(upgrade_check::check_local_backups(backup_path)?),
         #[cfg(feature = "kubernetes")]
         secure_listener: args.secure_metrics.listener(),
         #[cfg(feature = "kubernetes")]
@@ -171,7 +171,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         runtime.block_on(async {
             let stop = Stop::on_signals().context("cannot install signal handlers")?;
             server::backup_server::run(options, stop).await;
-            anyhow::Ok(exit_code::DONE)
+            anyhow::Ok(exit_code::SUCCESS)
         })
     });
     let ended = catch_unwind(serving);
@@ -188,16 +188,16 @@ impl Args {
     }
 
     /// Validates the flags. The error names the invalid flag and suggests a valid value.
-    fn check(&self) -> Result<(Plan, NodeOptions), String> {
+    fn check(&self) -> Result<(BackupPlan, NodeOptions), String> {
         #[cfg(feature = "kubernetes")]
         if let Some(name) = &self.follow_backup {
-            if !is_origin(name) {
+            if !is_valid_origin(name) {
                 return Err(format!(
                     "--follow-backup {name:?} is not a valid name for a Backup resource: use a \
                      name such as \"default\""
                 ));
             }
-            return Ok((Plan::Reading, self.node.options()?));
+            return Ok((BackupPlan::Reading, self.node.options()?));
         }
         let schedule = Schedule::parse(&self.schedule).map_err(|error| error.to_string())?;
         let zone = TimeZone::get(&self.timezone).map_err(|_| {
@@ -213,9 +213,9 @@ impl Args {
                 self.schedule
             ));
         }
-        let keep = Keep {
-            policy: self.retention.policy(self.kind, DEFAULT_NUMBER)?,
-            history: History::Kept {
+        let keep = RetentionConfig {
+            policy: self.retention.policy(self.kind, DEFAULT_MAX_BACKUPS)?,
+            history: TieredRetention::Kept {
                 hourly: self.keep_hourly,
                 daily: self.keep_daily,
             },
@@ -223,24 +223,24 @@ impl Args {
         let node = self.node.options()?;
         if !self.enabled {
             let why = "backups are disabled on this node (--enabled=false)";
-            return Ok((Plan::Off(why.into()), node));
+            return Ok((BackupPlan::Off(why.into()), node));
         }
-        let settings = Settings {
+        let settings = ScheduleSettings {
             schedule_text: self.schedule.clone(),
             schedule,
             zone,
             keep,
         };
-        Ok((Plan::On(settings), node))
+        Ok((BackupPlan::On(settings), node))
     }
 }
 
 fn dry_run(args: &Args, node: &NodeOptions) -> anyhow::Result<u8> {
-    let found = match node.find() {
+    let found = match node.find_member() {
         Ok(found) => found,
         Err(problem) => {
             output::error(&problem.to_string());
-            return Ok(exit_code::FAILED);
+            return Ok(exit_code::FAILURE);
         }
     };
     let text = match args.output {
@@ -274,7 +274,7 @@ fn dry_run(args: &Args, node: &NodeOptions) -> anyhow::Result<u8> {
                         lines(
                             [format!("{} {}", args.schedule, args.timezone)]
                                 .into_iter()
-                                .chain(cron::unexpected(&args.schedule))
+                                .chain(cron::surprising_schedule_warning(&args.schedule))
                                 .collect(),
                         ),
                     ],
@@ -283,5 +283,5 @@ fn dry_run(args: &Args, node: &NodeOptions) -> anyhow::Result<u8> {
         }
     };
     output::print(&text);
-    Ok(exit_code::DONE)
+    Ok(exit_code::SUCCESS)
 }

@@ -20,5 +20,5 @@ pub(crate) fn run(args: Args, mut command: Command) -> anyhow::Result<u8> {
     let mut text = Vec::new();
     clap_complete::generate(args.shell, &mut command, "etcd-lifeboat", &mut text);
     output::print(&String::from_utf8_lossy(&text));
-    Ok(exit_code::DONE)
+    Ok(exit_code::SUCCESS)
 }

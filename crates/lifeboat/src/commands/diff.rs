@@ -1,20 +1,20 @@
 //! Implements `etcd-lifeboat diff`.
 
 use crate::cli::exit_code;
-use crate::cli::flags::moment::MomentArgs;
+use crate::cli::flags::moment::RollForwardArgs;
 use crate::cli::output::{self, Format};
-use crate::cli::progress_bar::Bar;
+use crate::cli::progress_bar::TerminalProgress;
 use crate::cli::source::SourceArgs;
-use crate::commands::objects::which::WhenArgs;
+use crate::commands::objects::which::PointInTimeArgs;
 use crate::commands::raw;
-use crate::commands::raw::select::{RawArgs, key_range, when_of};
-use etcd_file::keyspace::ChangeType;
-use history::state_view::When;
-use kubernetes_objects::Object;
+use crate::commands::raw::select::{RawArgs, key_range, parse_point_in_time};
+use etcd_file::keyspace::KeyDifferenceKind;
+use history::state_view::RequestedPoint;
+use kubernetes_objects::ObjectIdentity;
 use repository::directory::DEFAULT_ROOT;
 use restore::{
-    ChangedKey, Difference, KeyRecord, Side, Source, Summary, Totals, Wanted, kind_of,
-    temporary_snapshot, write_json,
+    ChangedKey, DiffSide, DiffSummary, DiffTotals, KeyRecord, KeyspaceDiff, RecoveryTarget,
+    RestoreSource, display_kind, temporary_snapshot, write_diff_json,
 };
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -61,7 +61,7 @@ pub(crate) struct Args {
     #[arg(short, long, value_enum, default_value = "table")]
     output: Format,
     #[command(flatten)]
-    moment: MomentArgs,
+    moment: RollForwardArgs,
     #[command(flatten)]
     source: SourceArgs,
     #[command(flatten)]
@@ -87,7 +87,7 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
-    let moment = match args.moment.moment() {
+    let moment = match args.moment.point_in_time() {
         Ok(moment) => moment,
         Err(problem) => {
             output::error(&problem);
@@ -96,54 +96,54 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     };
     let (root, dir) = (&args.backup_path, Path::new("."));
     let Some(to) = &args.to else {
-        let since = when_of(&WhenArgs {
+        let since = parse_point_in_time(&PointInTimeArgs {
             at: args.since,
             at_revision: args.since_revision,
         })?;
-        let until = moment.map_or(When::Newest, |moment| match moment {
-            Wanted::Time(time) => When::Time(time),
-            Wanted::Revision(revision) => When::Revision(revision),
+        let until = moment.map_or(RequestedPoint::Newest, |moment| match moment {
+            RecoveryTarget::Time(time) => RequestedPoint::Time(time),
+            RecoveryTarget::Revision(revision) => RequestedPoint::Revision(revision),
         });
         let keys = key_range(&[args.from], args.raw.prefix)?;
         return raw::diff::run(&keys, [since, until], root, args.output);
     };
-    let from = args.source.find(&args.from, root, dir)?;
-    let (to, found) = args.source.find_at(to, root, dir, moment)?;
+    let from = args.source.resolve(&args.from, root, dir)?;
+    let (to, found) = args.source.resolve_at(to, root, dir, moment)?;
     let (from, to) = (&from.chosen, &to.chosen);
     if let Some(latest) = from.latest.as_ref().or(to.latest.as_ref()) {
         output::note(&latest.reason);
     }
-    let bar = Bar::new();
+    let bar = TerminalProgress::new();
     let later = match found.and_then(|found| found.point) {
         None => None,
         Some(point) => {
-            let mut source = Source::open(&to.path)?;
+            let mut source = RestoreSource::open(&to.path)?;
             source.point = Some(point);
             Some(temporary_snapshot(&source, &bar)?)
         }
     };
     let place = later.as_ref().map_or(&to.path, |later| &later.path);
-    let mut difference = Difference::read(&from.path, place, args.wal_dir.as_deref(), &bar)?;
+    let mut difference = KeyspaceDiff::read(&from.path, place, args.wal_dir.as_deref(), &bar)?;
     if later.is_some() {
         difference.to.path.clone_from(&to.path);
     }
     match args.output {
-        Format::Json => write_json(&difference, &mut std::io::stdout().lock(), &bar)?,
-        Format::Table => output::print(&tables(&Summary::of(&difference, &bar)?)),
+        Format::Json => write_diff_json(&difference, &mut std::io::stdout().lock(), &bar)?,
+        Format::Table => output::print(&format_tables(&DiffSummary::from_diff(&difference, &bar)?)),
     }
-    Ok(exit_code::DONE)
+    Ok(exit_code::SUCCESS)
 }
 
-pub(crate) fn tables(summary: &Summary) -> String {
+pub(crate) fn format_tables(summary: &DiffSummary) -> String {
     let mut text = output::table(
         ["", ""],
         [
-            ["from".to_string(), for_people(&summary.from)],
-            ["to".to_string(), for_people(&summary.to)],
+            ["from".to_string(), format_side(&summary.from)],
+            ["to".to_string(), format_side(&summary.to)],
             ["unchanged".into(), counted(summary.unchanged, "key")],
         ],
     );
-    let line = |kind: &str, namespace: &str, totals: Totals| {
+    let line = |kind: &str, namespace: &str, totals: DiffTotals| {
         let [vanish, r#return, differ] =
             [totals.vanish, totals.r#return, totals.differ].map(|count| count.to_string());
         [kind.into(), namespace.into(), vanish, r#return, differ]
@@ -173,13 +173,16 @@ pub(crate) fn tables(summary: &Summary) -> String {
     text
 }
 
-fn for_people(side: &Side) -> String {
+fn format_side(side: &DiffSide) -> String {
     let mut text = format!("{}, revision {}", side.path.display(), side.revision);
     let Some(log) = &side.log else {
         return text;
     };
     if log.entries > 0 {
-        text += &format!(", including {} from the WAL", entries(log.entries));
+        text += &format!(
+            ", including {} from the WAL",
+            format_entry_count(log.entries)
+        );
     }
     if log.maybe_uncommitted_entries > 0 {
         text += &format!(
@@ -190,14 +193,14 @@ fn for_people(side: &Side) -> String {
     if let Some(reason) = &log.left_out_because {
         text += &format!(
             "; skipped {} at the end of the WAL: {}",
-            entries(log.left_out_entries),
+            format_entry_count(log.left_out_entries),
             output::one_line(reason)
         );
     }
     text
 }
 
-fn entries(count: u64) -> String {
+fn format_entry_count(count: u64) -> String {
     match count {
         1 => "1 entry".into(),
         count => format!("{count} entries"),
@@ -211,18 +214,18 @@ fn row(key: &ChangedKey) -> [String; 3] {
     };
     let revisions = format!("{} → {}", revision(&key.from), revision(&key.to));
     let change = match key.change {
-        ChangeType::Vanishes => "removed",
-        ChangeType::Returns => "added",
-        ChangeType::Differs => "modified",
+        KeyDifferenceKind::Vanishes => "removed",
+        KeyDifferenceKind::Returns => "added",
+        KeyDifferenceKind::Differs => "modified",
     };
-    let kind = output::one_line(kind_of(key));
+    let kind = output::one_line(display_kind(key));
     let name = match &key.object {
-        Some(Object {
+        Some(ObjectIdentity {
             namespace: Some(namespace),
             name,
             ..
         }) => format!("{kind} {namespace}/{name}"),
-        Some(Object { name, .. }) => format!("{kind} {name}"),
+        Some(ObjectIdentity { name, .. }) => format!("{kind} {name}"),
         None => key.key.clone(),
     };
     [change.into(), output::one_line(&name), revisions]

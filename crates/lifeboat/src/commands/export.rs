@@ -3,8 +3,8 @@
 use crate::cli::exit_code;
 use crate::cli::flags::cluster::ClusterArgs;
 use crate::cli::output;
-use crate::cli::progress_bar::Bar;
-use crate::cli::report::for_people;
+use crate::cli::progress_bar::TerminalProgress;
+use crate::cli::report::format_report;
 use crate::cli::runtime::runtime;
 use anyhow::{Context, bail};
 use backup::stop::{Stop, UntilStopped};
@@ -81,13 +81,13 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     }
     output::require_directory(&args.to)?;
     let runtime = runtime()?;
-    let bar = Bar::new();
+    let bar = TerminalProgress::new();
     let exported = runtime.block_on(export(&args, &backup, &bar));
     bar.finish();
     exported
 }
 
-async fn export(args: &Args, backup: &BackupOnNode, bar: &Bar) -> anyhow::Result<u8> {
+async fn export(args: &Args, backup: &BackupOnNode, bar: &TerminalProgress) -> anyhow::Result<u8> {
     let stop = Stop::on_signals().context("cannot install signal handlers")?;
     let client = tokio::select! {
         client = args.cluster.client() => client?,
@@ -106,7 +106,7 @@ async fn export(args: &Args, backup: &BackupOnNode, bar: &Bar) -> anyhow::Result
     let node = &backup.node;
     let monitor = UntilStopped(stop.clone(), bar.clone());
     // On a separate thread, so that signals are still handled.
-    let proving = tokio::task::spawn_blocking(move || arrived.prove(&monitor));
+    let proving = tokio::task::spawn_blocking(move || arrived.verify_and_publish(&monitor));
     let proven = proving.await;
     bar.finish();
     let (place, report) = proven.context("cannot verify the backup")??;
@@ -117,15 +117,15 @@ async fn export(args: &Args, backup: &BackupOnNode, bar: &Bar) -> anyhow::Result
             place.display(),
             report.revision.unwrap_or_default()
         ));
-        return Ok(exit_code::DONE);
+        return Ok(exit_code::SUCCESS);
     }
     if stop.wanted() {
         bail!(ExportError::Interrupted);
     }
-    output::print(&for_people(&name, &report));
+    output::print(&format_report(&name, &report));
     output::error(
         "the backup stored on the node is corrupt, so downloading it again will not help. The \
          download was removed; try another backup",
     );
-    Ok(exit_code::FAILED)
+    Ok(exit_code::FAILURE)
 }

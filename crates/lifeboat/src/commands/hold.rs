@@ -26,7 +26,7 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
-    let repository = Repository::open_own(&args.backup_path)?;
+    let repository = Repository::open_as_owner(&args.backup_path)?;
     let name = &args.name;
     let done = if args.release {
         repository.release(name)?;
@@ -36,5 +36,5 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         "is now held and will not be removed automatically"
     };
     output::print(&format!("{name} {done}\n"));
-    Ok(exit_code::DONE)
+    Ok(exit_code::SUCCESS)
 }

@@ -49,6 +49,6 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         let etcd = etcd.map_or_else(String::new, |etcd| format!("{etcd}/"));
         let answer = output::one_line(answer.trim());
         output::print(&format!("{node}/{etcd}{answer}\n"));
-        Ok(exit_code::DONE)
+        Ok(exit_code::SUCCESS)
     })
 }

@@ -4,18 +4,18 @@ use crate::cli::color::Painter;
 use crate::cli::exit_code;
 use crate::cli::output::{self, Format};
 use jiff::Timestamp;
-use policy::metadata::names_of;
-use policy::quota::usage::{fullness, warning};
-use repository::change_log::{ChangeLog, Reach};
+use policy::metadata::join_level_names;
+use policy::quota::usage::{describe_usage, quota_warning};
+use repository::change_log::{ChangeLog, ChangeLogCoverage};
 use repository::directory::Provenance;
-use repository::directory::{DEFAULT_ROOT, Entry, Repository};
-use repository::status::Status;
+use repository::directory::{DEFAULT_ROOT, Repository, RepositoryEntry};
+use repository::status::RepositoryStatus;
 use repository::timeline::Timeline;
-use restore::{RestoreError, reach};
+use restore::{RestoreError, restorable_ranges};
 use std::path::PathBuf;
 use text::escape::counted;
 
-const TIME: &str = "%Y-%m-%d %H:%M UTC";
+const TIME_FORMAT: &str = "%Y-%m-%d %H:%M UTC";
 
 /// List the backups in a directory, most recent first
 #[derive(Debug, clap::Args)]
@@ -32,10 +32,10 @@ pub(crate) struct Args {
     output: Format,
 }
 
-fn reach_of(repository: &Repository) -> String {
+fn format_recovery_window(repository: &Repository) -> String {
     const SHOWN: usize = 3;
     let entries = repository.entries().map_err(RestoreError::from);
-    let spans = entries.and_then(|entries| reach(repository, &entries));
+    let spans = entries.and_then(|entries| restorable_ranges(repository, &entries));
     let mut spans = match spans {
         Ok(spans) => spans,
         Err(problem) => return format!("Cannot determine the recovery window: {problem}\n"),
@@ -43,7 +43,10 @@ fn reach_of(repository: &Repository) -> String {
     // A single-revision span is just a backup, which already has a row.
     spans.retain(|span| span.from.revision < span.to.revision);
     let newest = spans.iter().rev().take(SHOWN).map(|span| {
-        let (from, to) = (span.from.at.strftime(TIME), span.to.at.strftime(TIME));
+        let (from, to) = (
+            span.from.at.strftime(TIME_FORMAT),
+            span.to.at.strftime(TIME_FORMAT),
+        );
         format!("{from} to {to}")
     });
     let newest = newest.collect::<Vec<_>>().join(", ");
@@ -63,27 +66,27 @@ fn reach_of(repository: &Repository) -> String {
 }
 
 /// Formats each etcd's quota usage as of its most recent verified backup, and any warnings.
-fn space_of(status: &Status) -> (String, Vec<String>) {
+fn format_quota_usage(status: &RepositoryStatus) -> (String, Vec<String>) {
     let (mut text, mut warnings) = (String::new(), Vec::new());
     for newest in status.newest_verified() {
         let bytes = newest.size_bytes.unwrap_or_default();
         let space = newest.space.as_ref();
         let etcd = newest.etcd.as_ref();
         let etcd = etcd.map_or_else(String::new, |name| format!("etcd {name}: "));
-        text += &output::one_line(&format!("{etcd}{}.", fullness(bytes, space)));
+        text += &output::one_line(&format!("{etcd}{}.", describe_usage(bytes, space)));
         text.push('\n');
-        let warning = warning(bytes, space, Timestamp::now());
+        let warning = quota_warning(bytes, space, Timestamp::now());
         warnings.extend(warning.map(|warning| output::one_line(&format!("{etcd}{warning}"))));
     }
     (text, warnings)
 }
 
 /// Formats one line for each previous cluster that still has backups.
-fn former_clusters(repository: &Repository, entries: &[Entry]) -> String {
-    let Ok(timeline) = Timeline::of(repository, entries) else {
+fn format_previous_clusters(repository: &Repository, entries: &[RepositoryEntry]) -> String {
+    let Ok(timeline) = Timeline::load(repository, entries) else {
         return String::new();
     };
-    let former = timeline.lives().into_iter().filter_map(|(_, life)| {
+    let former = timeline.incarnations().into_iter().filter_map(|(_, life)| {
         let newest = life.newest.clone().filter(|_| !life.is_running)?;
         Some(
             output::one_line(&format!(
@@ -94,10 +97,10 @@ fn former_clusters(repository: &Repository, entries: &[Entry]) -> String {
     former.collect()
 }
 
-fn change_log_of(repository: &Repository) -> String {
-    match ChangeLog::of(repository).reach() {
+fn format_change_log_coverage(repository: &Repository) -> String {
+    match ChangeLog::for_repository(repository).coverage() {
         Ok(None) => String::new(),
-        Ok(Some(Reach {
+        Ok(Some(ChangeLogCoverage {
             since,
             until,
             gaps,
@@ -107,7 +110,7 @@ fn change_log_of(repository: &Repository) -> String {
                 0 => String::new(),
                 gaps => format!(" It has {}.", counted(gaps, "gap")),
             };
-            let (since, until) = (since.strftime(TIME), until.strftime(TIME));
+            let (since, until) = (since.strftime(TIME_FORMAT), until.strftime(TIME_FORMAT));
             let bytes = output::bytes(bytes);
             format!("The change log covers {since} to {until} and uses {bytes}.{gaps}\n")
         }
@@ -116,8 +119,8 @@ fn change_log_of(repository: &Repository) -> String {
 }
 
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
-    let repository = Repository::open_own(&args.backup_path)?;
-    let status = Status::read(&repository)?;
+    let repository = Repository::open_as_owner(&args.backup_path)?;
+    let status = RepositoryStatus::read(&repository)?;
     let problems: Vec<_> = status
         .entries
         .iter()
@@ -127,7 +130,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             Some(output::one_line(&text))
         })
         .collect();
-    let (space, warnings) = space_of(&status);
+    let (space, warnings) = format_quota_usage(&status);
     let text = match args.output {
         Format::Json => output::json(&status.entries)?,
         Format::Table => {
@@ -164,7 +167,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
                         match line.verified.as_slice() {
                             _ if line.not_restorable => "not restorable".into(),
                             [] => "-".into(),
-                            levels => names_of(levels, ","),
+                            levels => join_level_names(levels, ","),
                         },
                         or_dash(line.held.then(|| "held".into())),
                     ]
@@ -177,9 +180,9 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
                 output::bytes(status.used_bytes)
             );
             text += &space;
-            text += &former_clusters(&repository, &repository.entries()?);
-            text += &change_log_of(&repository);
-            text += &reach_of(&repository);
+            text += &format_previous_clusters(&repository, &repository.entries()?);
+            text += &format_change_log_coverage(&repository);
+            text += &format_recovery_window(&repository);
             text
         }
     };
@@ -190,5 +193,5 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     for problem in problems {
         output::error(&problem);
     }
-    Ok(exit_code::DONE)
+    Ok(exit_code::SUCCESS)
 }

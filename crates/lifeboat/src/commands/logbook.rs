@@ -4,13 +4,13 @@ use crate::cli::exit_code;
 use crate::cli::output::{self, Format};
 use jiff::civil::Date;
 use jiff::{Timestamp, Zoned};
-use policy::point_in_time::moment;
+use policy::point_in_time::parse_time;
 use repository::directory::{DEFAULT_ROOT, Repository};
-use repository::logbook::daily_summary::Object;
-use repository::logbook::event::{Because, Restore};
+use repository::logbook::daily_summary::RawLogbookLine;
+use repository::logbook::event::{IncarnationCause, RestoreEvent};
 use repository::logbook::file::Logbook;
-use repository::logbook::format::{date_of, days};
-use repository::logbook::{At, Day, Event};
+use repository::logbook::format::{daily_summaries, utc_date};
+use repository::logbook::{DailySummary, LogbookEvent, Timestamped};
 use serde::Deserialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -41,18 +41,18 @@ pub(crate) struct Args {
 
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let since = match &args.since {
-        Some(text) => moment(text, &Zoned::now())?,
+        Some(text) => parse_time(text, &Zoned::now())?,
         None => Timestamp::MIN,
     };
-    let repository = Repository::open_own(&args.backup_path)?;
-    let text = Logbook::of(&repository).read()?;
-    let days = days(&text, date_of(Timestamp::now()));
+    let repository = Repository::open_as_owner(&args.backup_path)?;
+    let text = Logbook::for_repository(&repository).read()?;
+    let days = daily_summaries(&text, utc_date(Timestamp::now()));
     output::print(&match args.output {
-        Format::Json => lines(&text, since),
+        Format::Json => format_json_lines(&text, since),
         Format::Table if days.is_empty() => {
             "The logbook is empty. The first entry will be written after the next backup.\n".into()
         }
-        Format::Table => table(&days, date_of(since)),
+        Format::Table => table(&days, utc_date(since)),
     });
     let damaged: u64 = days.values().map(|day| day.damaged_lines).sum();
     if damaged > 0 {
@@ -61,20 +61,20 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             counted(damaged, "unreadable line")
         ));
     }
-    Ok(exit_code::DONE)
+    Ok(exit_code::SUCCESS)
 }
 
 /// Returns the parsable entries from `since` on. A daily summary matches by date alone.
-fn lines(text: &[u8], since: Timestamp) -> String {
+fn format_json_lines(text: &[u8], since: Timestamp) -> String {
     let mut shown = String::new();
     for line in text.split(|byte| *byte == b'\n') {
-        let Ok(line) = serde_json::from_slice::<Object>(line) else {
+        let Ok(line) = serde_json::from_slice::<RawLogbookLine>(line) else {
             continue;
         };
         let at = line.get("at").and_then(Value::as_str);
         let at: Option<Timestamp> = at.and_then(|at| at.parse().ok());
         let is_day = line.get("kind").is_some_and(|kind| kind == "day");
-        let is_wanted = |at| at >= since || is_day && date_of(at) >= date_of(since);
+        let is_wanted = |at| at >= since || is_day && utc_date(at) >= utc_date(since);
         if at.is_some_and(is_wanted)
             && let Ok(line) = json_line(&line)
         {
@@ -85,7 +85,7 @@ fn lines(text: &[u8], since: Timestamp) -> String {
     shown
 }
 
-fn table(days: &BTreeMap<Date, Day>, since: Date) -> String {
+fn table(days: &BTreeMap<Date, DailySummary>, since: Date) -> String {
     let mut rows = Vec::new();
     let mut before: Option<u64> = None;
     for (date, day) in days {
@@ -103,7 +103,7 @@ fn table(days: &BTreeMap<Date, Day>, since: Date) -> String {
             day.copies.count.to_string(),
             or_dash(bytes.map(output::bytes)),
             or_dash(growth),
-            output::one_line(&happened(day).join("; ")),
+            output::one_line(&describe_day(day).join("; ")),
         ]);
     }
     rows.reverse();
@@ -122,8 +122,8 @@ fn growth(before: u64, now: u64) -> String {
 }
 
 /// Describes a day's events and failures.
-fn happened(day: &Day) -> Vec<String> {
-    let mut all: Vec<String> = day.events.iter().map(told).collect();
+fn describe_day(day: &DailySummary) -> Vec<String> {
+    let mut all: Vec<String> = day.events.iter().map(describe_event).collect();
     if day.more_events > 0 {
         all.push(counted(day.more_events, "more event"));
     }
@@ -140,24 +140,24 @@ fn happened(day: &Day) -> Vec<String> {
     all
 }
 
-fn told(line: &Object) -> String {
-    let known = At::<Event>::deserialize(&Value::Object(line.clone()));
+fn describe_event(line: &RawLogbookLine) -> String {
+    let known = Timestamped::<LogbookEvent>::deserialize(&Value::Object(line.clone()));
     match known.map(|line| line.what) {
-        Ok(Event::Version(version)) => {
+        Ok(LogbookEvent::Version(version)) => {
             format!(
                 "{} changed from {} to {}",
                 version.of, version.from, version.to
             )
         }
-        Ok(Event::Life(life)) => {
+        Ok(LogbookEvent::Life(life)) => {
             let noticed = match life.because {
-                Because::OtherCluster => "cluster ID changed",
-                Because::RevisionFell => "revision decreased",
-                Because::OtherData => "data diverged",
+                IncarnationCause::OtherCluster => "cluster ID changed",
+                IncarnationCause::RevisionFell => "revision decreased",
+                IncarnationCause::OtherData => "data diverged",
             };
             format!("etcd was reset or restored ({noticed})")
         }
-        Ok(Event::Restore(restore)) => of_restore(&restore),
+        Ok(LogbookEvent::Restore(restore)) => describe_restore(&restore),
         // The event was written by a newer version.
         _ => {
             let kind = line.get("kind").and_then(Value::as_str);
@@ -166,7 +166,7 @@ fn told(line: &Object) -> String {
     }
 }
 
-fn of_restore(restore: &Restore) -> String {
+fn describe_restore(restore: &RestoreEvent) -> String {
     let mut text = restore.operation.clone();
     if restore.undone {
         text += " undone";

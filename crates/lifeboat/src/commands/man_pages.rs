@@ -20,5 +20,5 @@ pub(crate) fn run(args: Args, command: Command) -> anyhow::Result<u8> {
     let command = command.long_version(None);
     clap_mangen::generate_to(command, &args.dir)
         .with_context(|| format!("cannot write man pages to {}", args.dir.display()))?;
-    Ok(exit_code::DONE)
+    Ok(exit_code::SUCCESS)
 }

@@ -2,8 +2,8 @@
 
 use crate::cli::exit_code;
 use crate::cli::output;
-use cluster_client::node_layout::node_directory;
-use operator::install::manifests::{InstallOptions, Target, all};
+use cluster_client::node_layout::parse_node_directory;
+use operator::install::manifests::{InstallOptions, InstallTarget, all};
 use operator::install::monitoring::parse_docs_url;
 
 /// Print the Kubernetes manifests that install the operator
@@ -38,7 +38,7 @@ pub(crate) struct Args {
     docs_url: Option<String>,
     /// Additional host directory to mount (can be repeated). Use this if the API server reads files
     /// outside the directories that are mounted by default
-    #[arg(long, value_name = "DIR", value_parser = node_directory)]
+    #[arg(long, value_name = "DIR", value_parser = parse_node_directory)]
     node_directory: Vec<String>,
     /// Image pull Secret in the operator's namespace (can be repeated)
     #[arg(long, value_name = "NAME")]
@@ -47,10 +47,10 @@ pub(crate) struct Args {
 
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let target = match (args.microshift, args.openshift, args.crds) {
-        (true, ..) => Target::MicroShift,
-        (_, true, true) => Target::OpenShift,
-        (_, true, false) => Target::OpenShiftEtcd,
-        _ => Target::Kubernetes,
+        (true, ..) => InstallTarget::MicroShift,
+        (_, true, true) => InstallTarget::OpenShift,
+        (_, true, false) => InstallTarget::OpenShiftEtcd,
+        _ => InstallTarget::Kubernetes,
     };
     if !args.crds {
         // A YAML comment, so that the output stays valid where both streams are captured together.
@@ -73,15 +73,15 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         output::print("---\n");
         output::print(&serde_saphyr::to_string(&object)?);
     }
-    Ok(exit_code::DONE)
+    Ok(exit_code::SUCCESS)
 }
 
 /// The manifests are also piped to `kubectl delete`, where `--crds` would be destructive.
 const UNINSTALL_NOTE: &str = "If you are uninstalling, do not add --crds: that would also delete \
      the lifeboat.etcd.io CRDs and their custom resources.";
 
-fn legacy_warning(target: Target) -> &'static str {
-    if target == Target::OpenShiftEtcd {
+fn legacy_warning(target: InstallTarget) -> &'static str {
+    if target == InstallTarget::OpenShiftEtcd {
         "if this is a new installation, add --crds. Without it, the operator runs in the \
          openshift-etcd namespace.\n# Existing installations use legacy CRDs, which can block an \
          OpenShift upgrade. To migrate, run `kubectl lifeboat move-resources`."

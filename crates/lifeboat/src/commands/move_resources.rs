@@ -1,12 +1,12 @@
 //! Implements `kubectl lifeboat move-resources`.
 
-use crate::cli::ask::{Consent, report_step};
+use crate::cli::ask::{Confirmation, report_step};
 use crate::cli::exit_code;
 use crate::cli::flags::cluster::ClusterArgs;
 use crate::cli::output;
 use crate::cli::runtime::runtime;
-use cluster_api::api_group::Group;
-use operator::install::move_resources::Move;
+use cluster_api::api_group::ApiGroup;
+use operator::install::move_resources::GroupMigration;
 
 /// Move all Backups and EtcdBackups to or from the lifeboat.etcd.io API group
 ///
@@ -43,22 +43,22 @@ pub(crate) struct Args {
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let (to, place) = if args.back {
         (
-            Group::OpenShift,
+            ApiGroup::OpenShift,
             "config.openshift.io and operator.openshift.io",
         )
     } else {
-        (Group::Lifeboat, "lifeboat.etcd.io")
+        (ApiGroup::Lifeboat, "lifeboat.etcd.io")
     };
     let runtime = runtime()?;
     runtime.block_on(async {
         let client = args.cluster.client().await?;
-        let mut prepared = Move::prepare(client, to).await?;
+        let mut prepared = GroupMigration::prepare(client, to).await?;
         for note in &prepared.notes {
             output::note(note);
         }
         if prepared.is_done {
             output::print(&format!("all Backups and EtcdBackups are in {place}\n"));
-            return Ok(exit_code::DONE);
+            return Ok(exit_code::SUCCESS);
         }
         for object in &prepared.objects {
             output::print(&format!("{}\n", output::one_line(object)));
@@ -69,10 +69,10 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             ));
         }
         if args.dry_run {
-            return Ok(exit_code::DONE);
+            return Ok(exit_code::SUCCESS);
         }
-        let consent = Consent { is_given: args.yes };
-        consent.ask_for(
+        let consent = Confirmation { is_given: args.yes };
+        consent.confirm_word(
             "the confirmation word",
             "move",
             &format!(
@@ -82,6 +82,6 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         )?;
         prepared.run(&report_step).await?;
         output::print(&format!("all Backups and EtcdBackups are in {place}\n"));
-        Ok(exit_code::DONE)
+        Ok(exit_code::SUCCESS)
     })
 }

@@ -7,10 +7,10 @@ use crate::cli::output;
 use crate::cli::runtime::runtime;
 use anyhow::Context;
 use backup::stop::Stop;
-use cluster_api::annotations::placement::Storage;
+use cluster_api::annotations::placement::StorageMode;
 use cluster_client::cluster_info::FEATURE_GATE;
-use cluster_client::node_layout::node_directory;
-use operator::options::{Controllers, Options};
+use cluster_client::node_layout::parse_node_directory;
+use operator::options::{ControllerSet, OperatorOptions};
 use platform::NodeLayout;
 use std::net::SocketAddr;
 
@@ -48,7 +48,7 @@ pub(crate) struct Args {
     node_layout: Option<String>,
     /// Additional host directory to mount. Its files can then be backed up with the other
     /// control-plane files. The installed manifests must allow access to this directory
-    #[arg(long, value_name = "DIR", value_parser = node_directory)]
+    #[arg(long, value_name = "DIR", value_parser = parse_node_directory)]
     node_directory: Vec<String>,
     /// Storage mode for Backup/default: auto, auto-pvc, hostPath or pvc. Controls whether backups
     /// are also copied from the local disks to persistent volumes. The lifeboat.etcd.io/storage
@@ -56,7 +56,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "STORAGE", default_value = "auto")]
     storage: String,
     /// Listen address for /metrics, /healthz and /readyz; port 0 selects a free port
-    #[arg(long, value_name = "ADDRESS", default_value = LISTEN)]
+    #[arg(long, value_name = "ADDRESS", default_value = DEFAULT_LISTEN_ADDRESS)]
     listen: SocketAddr,
     #[command(flatten)]
     secure_metrics: SecureMetricsArgs,
@@ -78,24 +78,27 @@ pub(crate) struct Args {
 }
 
 /// Differs from the port of the backup server, which may run on the same node.
-const LISTEN: &str = "127.0.0.1:29380";
+const DEFAULT_LISTEN_ADDRESS: &str = "127.0.0.1:29380";
 
 async fn connect() -> anyhow::Result<kube::Client> {
-    let settings = kubeconfig::Settings::load(&kubeconfig::Overrides::default())?;
+    let settings =
+        kubeconfig::ConnectionSettings::load(&kubeconfig::KubeconfigOverrides::default())?;
     if settings.is_in_cluster {
         // This client reloads the cluster's CA certificate when it is rotated.
         let config = kube::Config::incluster()?;
         return cluster_client::connect(config)
             .context("cannot use the in-cluster connection settings");
     }
-    let client = kubeconfig::Connection::new(settings)?.client().await?;
-    Ok(cluster_client::with_time_limits(client, None))
+    let client = kubeconfig::ApiServerConnection::new(settings)?
+        .client()
+        .await?;
+    Ok(cluster_client::with_request_timeout(client, None))
 }
 
 /// Runs the operator until it receives a shutdown signal or loses its Lease.
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
-    let checked = gate(&args.feature_gates).and_then(|gate| {
-        let chosen = Controllers::parse(&args.controllers).map_err(|error| error.to_string())?;
+    let checked = parse_feature_gates(&args.feature_gates).and_then(|gate| {
+        let chosen = ControllerSet::parse(&args.controllers).map_err(|error| error.to_string())?;
         let layout = args
             .node_layout
             .as_deref()
@@ -103,7 +106,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             .transpose()
             .map_err(|error| error.to_string())?;
         let storage =
-            Storage::parse(&args.storage).map_err(|problem| format!("--storage: {problem}"))?;
+            StorageMode::parse(&args.storage).map_err(|problem| format!("--storage: {problem}"))?;
         Ok((gate, chosen, layout, storage))
     });
     let (automated_backup, controllers, layout, storage) = match checked {
@@ -120,7 +123,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         format!("{host}-{}", std::process::id())
     });
     let secure_listener = args.secure_metrics.listener();
-    let options = Options {
+    let options = OperatorOptions {
         image: args.image,
         automated_backup,
         identity,
@@ -144,17 +147,17 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     });
     // Always exit, so that the remaining tasks cannot write. The next process waits for the Lease.
     match ended {
-        Ok(true) => Ok(exit_code::DONE),
+        Ok(true) => Ok(exit_code::SUCCESS),
         Ok(false) => anyhow::bail!("a controller stopped unexpectedly"),
         Err(error) => {
             output::error(&output::with_causes(&error));
-            Ok(exit_code::FAILED)
+            Ok(exit_code::FAILURE)
         }
     }
 }
 
 /// Returns whether `FEATURE_GATE` is enabled.
-fn gate(gates: &str) -> Result<bool, String> {
+fn parse_feature_gates(gates: &str) -> Result<bool, String> {
     let mut on = true;
     for gate in gates
         .split(',')
@@ -179,17 +182,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_gate_is_on_unless_somebody_says_otherwise() {
-        assert_eq!(gate(""), Ok(true));
-        assert_eq!(gate("AutomatedEtcdBackup=false"), Ok(false));
-        assert_eq!(gate(" AutomatedEtcdBackup=true ,"), Ok(true));
+    fn feature_gate_is_enabled_by_default() {
+        assert_eq!(parse_feature_gates(""), Ok(true));
+        assert_eq!(parse_feature_gates("AutomatedEtcdBackup=false"), Ok(false));
+        assert_eq!(parse_feature_gates(" AutomatedEtcdBackup=true ,"), Ok(true));
         for wrong in [
             "AutomatedEtcdBackup",
             "Other=true",
             "AutomatedEtcdBackup=maybe",
         ] {
             assert!(
-                gate(wrong)
+                parse_feature_gates(wrong)
                     .unwrap_err()
                     .contains("expected AutomatedEtcdBackup"),
                 "{wrong}"

@@ -1,9 +1,9 @@
 //! Implements `etcd-lifeboat prune`.
 
 use crate::cli::exit_code;
-use crate::cli::flags::retention::{DEFAULT_NUMBER, RetentionArgs, Type};
+use crate::cli::flags::retention::{DEFAULT_MAX_BACKUPS, RetentionArgs, RetentionTypeArg};
 use crate::cli::output::{self, Format};
-use policy::retention::rules::Policy;
+use policy::retention::rules::RetentionLimit;
 use repository::directory::{DEFAULT_ROOT, Repository};
 use repository::prune::{Outcome, Request};
 use serde::Serialize;
@@ -37,7 +37,7 @@ pub(crate) struct Args {
         required_unless_present = "forget",
         help_heading = "Retention"
     )]
-    kind: Option<Type>,
+    kind: Option<RetentionTypeArg>,
     #[command(flatten)]
     retention: RetentionArgs,
     /// Remove backups retained from before etcd was reset or restored. Specify one backup, as shown
@@ -55,7 +55,7 @@ pub(crate) struct Args {
 
 /// The command's output. Scripts depend on its JSON.
 #[derive(Serialize)]
-struct Pruned {
+struct PruneResult {
     kept: Vec<String>,
     removed: Vec<String>,
     /// The reason for each removal, by backup name.
@@ -63,11 +63,11 @@ struct Pruned {
 }
 
 /// Returns `None` after printing a usage error.
-fn policy_of(args: &Args) -> Option<Policy> {
+fn parse_policy(args: &Args) -> Option<RetentionLimit> {
     let Some(kind) = args.kind else {
-        return Some(Policy::None);
+        return Some(RetentionLimit::None);
     };
-    match args.retention.policy(kind, DEFAULT_NUMBER) {
+    match args.retention.policy(kind, DEFAULT_MAX_BACKUPS) {
         Ok(policy) => Some(policy),
         Err(problem) => {
             output::error(&problem);
@@ -77,10 +77,10 @@ fn policy_of(args: &Args) -> Option<Policy> {
 }
 
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
-    let Some(policy) = policy_of(&args) else {
+    let Some(policy) = parse_policy(&args) else {
         return Ok(exit_code::USAGE);
     };
-    let repository = Repository::open_own(&args.backup_path)?;
+    let repository = Repository::open_as_owner(&args.backup_path)?;
     let request = match &args.forget {
         Some(name) => Request::Forget(name),
         None => Request::Policy(policy),
@@ -92,7 +92,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     } = request.run(&repository, args.dry_run)?;
     let text = match args.output {
         Format::Json => {
-            let pruned = Pruned {
+            let pruned = PruneResult {
                 kept,
                 removed: removals
                     .iter()
@@ -122,8 +122,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         output::error(problem);
     }
     Ok(if problems.is_empty() {
-        exit_code::DONE
+        exit_code::SUCCESS
     } else {
-        exit_code::FAILED
+        exit_code::FAILURE
     })
 }

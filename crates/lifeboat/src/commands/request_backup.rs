@@ -7,9 +7,9 @@ use crate::cli::runtime::runtime;
 use anyhow::{Context, anyhow, bail};
 use backup::stop::Stop;
 use cluster_client::node_backups::offsite_url;
-use cluster_client::request_result::RequestResult;
+use cluster_client::request_result::BackupRequestResult;
 use operator::requests::etcd_backup;
-use operator::requests::etcd_backup::{Owner, RequestOptions};
+use operator::requests::etcd_backup::{OwnerJob, RequestOptions};
 use std::time::Duration;
 
 /// Create an EtcdBackup and wait for the result
@@ -52,7 +52,7 @@ pub(crate) struct Args {
 
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let owner = match (args.job_name, args.job_uid) {
-        (Some(name), Some(uid)) => Some(Owner { name, uid }),
+        (Some(name), Some(uid)) => Some(OwnerJob { name, uid }),
         (None, None) => None,
         _ => {
             output::error("--job-name and --job-uid must be used together");
@@ -93,7 +93,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         anyhow::Ok((requested, url))
     })?;
     match ended {
-        RequestResult::Completed { name, message } => {
+        BackupRequestResult::Completed { name, message } => {
             output::print(&format!("{name}: {}\n", output::one_line(&message)));
             if let Some(url) = copies {
                 output::note(&format!(
@@ -102,15 +102,15 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
                      upload"
                 ));
             }
-            Ok(exit_code::DONE)
+            Ok(exit_code::SUCCESS)
         }
-        RequestResult::Failed { name, message } => {
+        BackupRequestResult::Failed { name, message } => {
             output::error(&format!("{name}: {message}"));
-            Ok(exit_code::FAILED)
+            Ok(exit_code::FAILURE)
         }
-        RequestResult::NotCreated { message } => {
+        BackupRequestResult::NotCreated { message } => {
             output::error(&message);
-            Ok(exit_code::FAILED)
+            Ok(exit_code::FAILURE)
         }
     }
 }

@@ -2,32 +2,33 @@
 
 use crate::cli::exit_code;
 use crate::cli::flags::bump::{BumpArgs, parse_bump};
-use crate::cli::flags::moment::MomentArgs;
+use crate::cli::flags::moment::RollForwardArgs;
 use crate::cli::output::{self, Format};
-use crate::cli::progress_bar::Bar;
+use crate::cli::progress_bar::TerminalProgress;
 use crate::cli::runtime::runtime;
-use crate::cli::source::{Source, SourceArgs};
+use crate::cli::source::{ResolvedSource, SourceArgs};
 use crate::commands::cluster_restore::terminal::options_table;
 use anyhow::Context;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use kubernetes_objects::encryption::EncryptedResources;
 use platform::etcd_version::EtcdVersion;
-use recovery::Node;
-use recovery::compatibility::quota_to_set;
+use recovery::LocalNode;
+use recovery::compatibility::default_quota_warning;
 use repository::directory::DEFAULT_ROOT;
-use repository::logbook::Event;
-use repository::logbook::event::{Restore, short};
-use repository::logbook::file::note_in;
-use restore::new_cluster::initial_cluster::{InitialCluster, peer_urls};
-use restore::new_cluster::revision_bump::{Bump, Target};
+use repository::logbook::LogbookEvent;
+use repository::logbook::event::{RestoreEvent, truncate_problem};
+use repository::logbook::file::record_event;
+use restore::new_cluster::initial_cluster::{InitialCluster, parse_peer_urls};
+use restore::new_cluster::revision_bump::{BumpTarget, RevisionBump};
 use restore::new_cluster::token::RestoreId;
 use restore::newest;
-use restore::options::ranking::best;
+use restore::options::ranking::best_recovery_option;
 use restore::{
-    Accepted, ChoiceError, Chosen, Identity, LATEST, OldMember, Placing, Plan, Proof, RestoreError,
-    RestorePoint, RestoreSettings, Wanted, Witnesses, caveats, is_locked, one_before, plan,
-    raise_snapshot, random_id, restore,
+    ClusterIdSeed, CopyMethod, LATEST, RecoveryTarget, RestoreError, RestorePlan, RestorePoint,
+    RestoreSettings, RevisionSources, SelectSnapshotError, SelectedSnapshot, SourceCheckOptions,
+    StoppedMember, VerificationMethod, is_locked, plan, point_in_time_caveats,
+    previous_verified_backup, random_restore_id, restore, write_standalone_snapshot,
 };
 use serde::Serialize;
 use std::ffi::OsString;
@@ -131,7 +132,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "BYTES", hide = true)]
     initial_memory_map_size: Option<u64>,
     #[command(flatten)]
-    moment: MomentArgs,
+    moment: RollForwardArgs,
     #[command(flatten)]
     source: SourceArgs,
 }
@@ -155,9 +156,9 @@ struct RestoreResult {
     #[serde(skip_serializing_if = "Option::is_none")]
     restore_id: Option<String>,
     etcd_version: String,
-    proof: Proof,
+    proof: VerificationMethod,
     #[serde(skip_serializing_if = "Option::is_none")]
-    placed: Option<Placing>,
+    placed: Option<CopyMethod>,
     /// The owner of the data directory, with advice in case that is the wrong user.
     #[serde(skip_serializing_if = "Option::is_none")]
     owner: Option<String>,
@@ -179,56 +180,56 @@ pub(crate) fn run(mut args: Args) -> anyhow::Result<u8> {
         Ok(bump) => bump,
         Err(problem) => return usage(problem),
     };
-    let moment = match args.moment.moment() {
+    let moment = match args.moment.point_in_time() {
         Ok(moment) => moment,
         Err(problem) => return usage(problem),
     };
-    let (source, point) = args.find(moment)?;
+    let (source, point) = args.find_source(moment)?;
     let chosen = &source.chosen;
     if args.to_snapshot.is_some() {
-        return to_snapshot(&args, chosen, (moment, point), bump);
+        return write_snapshot_file(&args, chosen, (moment, point), bump);
     }
     let (settings, advertised) = match args.settings(chosen, point, bump) {
         Ok(settings) => settings,
         Err(problem) => return usage(problem),
     };
     let started = Instant::now();
-    let bar = Bar::new();
+    let bar = TerminalProgress::new();
     let now = Timestamp::now();
     let backup = chosen.path.clone();
-    let other = |error| name_one_before(error, &args.backup_path, &backup);
-    let plan = plan(&settings, &advertised, now).map_err(other)?;
+    let other = |error| suggest_previous_backup(error, &args.backup_path, &backup);
+    let plan = plan_restore(&settings, &advertised, now).map_err(other)?;
     for warning in plan.target.iter().flat_map(|target| &target.warnings) {
         bar.print(&output::one_line(&format!("warning: {warning}")));
     }
-    let quota = quota_to_set(plan.source().data_bytes, plan.facts.has_no_space);
+    let quota = default_quota_warning(plan.source().data_bytes, plan.facts.has_no_space);
     if let Some(warning) = quota {
         bar.print(&format!("warning: {warning}"));
     }
-    if let Identity::Token(_) = settings.identity {
+    if let ClusterIdSeed::Token(_) = settings.identity {
         bar.print(
             "warning: all members that share this --initial-cluster-token must be restored \
              from the same snapshot, or the cluster will serve inconsistent data",
         );
     }
-    if let Some(warning) = second_cluster(&args.backup_path, &plan) {
+    if let Some(warning) = split_brain_warning(&args.backup_path, &plan) {
         bar.print(&output::one_line(&warning));
     }
     // --newest has already printed the caveats.
-    let caveats = (!args.newest).then(|| caveats(plan.source(), &bar));
+    let caveats = (!args.newest).then(|| point_in_time_caveats(plan.source(), &bar));
     for caveat in caveats.iter().flatten().flatten() {
         bar.print(&output::one_line(&format!("note: {caveat}")));
     }
     let (proof, restored) = match args.plan {
         true => {
             // A corrupt backup also breaks change log replay, so report the corruption first.
-            let proof = plan.prove_source(&bar).map_err(other)?;
+            let proof = plan.verify_source(&bar).map_err(other)?;
             caveats.transpose()?;
             (proof, None)
         }
         false => {
             let restored = restore(&plan, now, &bar).map_err(other)?;
-            log(&args.backup_path, &plan);
+            record_in_logbook(&args.backup_path, &plan);
             (restored.proof, Some(restored))
         }
     };
@@ -265,17 +266,17 @@ pub(crate) fn run(mut args: Args) -> anyhow::Result<u8> {
     };
     let text = match args.output {
         Format::Json => output::json(&result)?,
-        Format::Table => for_people(&plan, &result),
+        Format::Table => render_result(&plan, &result),
     };
     output::print(&text);
-    Ok(exit_code::DONE)
+    Ok(exit_code::SUCCESS)
 }
 
 /// Returns a warning if this machine is a member of a cluster that still has quorum.
-fn second_cluster(backup_path: &Path, plan: &Plan) -> Option<String> {
+fn split_brain_warning(backup_path: &Path, plan: &RestorePlan) -> Option<String> {
     // Dropping the runtime would wait for a hung DNS lookup and delay the restore.
     let runtime = ManuallyDrop::new(runtime().ok()?);
-    let node = runtime.block_on(Node::read(backup_path, (None, None), None));
+    let node = runtime.block_on(LocalNode::load(backup_path, (None, None), None));
     let members = plan.facts.membership.as_ref();
     let members = members.map_or(&[][..], |all| &all.members);
     let peers = runtime.block_on(recovery::peers_with_quorum(&node.ok()?, members));
@@ -290,46 +291,46 @@ fn second_cluster(backup_path: &Path, plan: &Plan) -> Option<String> {
 }
 
 /// Adds the name of the previous backup to an error about a corrupt one.
-fn name_one_before(error: RestoreError, root: &Path, backup: &Path) -> anyhow::Error {
+fn suggest_previous_backup(error: RestoreError, root: &Path, backup: &Path) -> anyhow::Error {
     let is_damage = matches!(
         error,
         RestoreError::Damaged { .. } | RestoreError::DamagedBackup { .. }
     );
-    match one_before(root, backup).filter(|_| is_damage) {
+    match previous_verified_backup(root, backup).filter(|_| is_damage) {
         Some(before) => anyhow::anyhow!("{error}. Try the previous backup, {before}"),
         None => error.into(),
     }
 }
 
 /// Records the restore in this node's logbook, if there is one.
-fn log(backup_path: &Path, plan: &Plan) {
-    let event = Event::Restore(Restore {
+fn record_in_logbook(backup_path: &Path, plan: &RestorePlan) {
+    let event = LogbookEvent::Restore(RestoreEvent {
         operation: "restore".into(),
         undone: false,
-        from: Some(short(&plan.source().path.to_string_lossy())),
+        from: Some(truncate_problem(&plan.source().path.to_string_lossy())),
         revision: Some(plan.revision()),
-        data_dir: Some(short(&plan.settings.data_dir.to_string_lossy())),
+        data_dir: Some(truncate_problem(&plan.settings.data_dir.to_string_lossy())),
     });
-    if let Some(problem) = note_in(backup_path, event) {
+    if let Some(problem) = record_event(backup_path, event) {
         output::note(&format!("warning: {problem}"));
     }
 }
 
-fn for_people(plan: &Plan, result: &RestoreResult) -> String {
+fn render_result(plan: &RestorePlan, result: &RestoreResult) -> String {
     let revision = match &plan.target {
         None => format!(
             "{} (no revision bump; clients that watch etcd may miss changes unless you restore \
              with --bump-revision auto)",
             result.revision
         ),
-        Some(Target { reason, .. }) => format!("{}: {reason}", result.revision),
+        Some(BumpTarget { reason, .. }) => format!("{}: {reason}", result.revision),
     };
     let placed = match result.placed {
         None => format!("{} (not created: dry run)", result.data_dir),
-        Some(Placing::Clone) => {
+        Some(CopyMethod::Clone) => {
             format!("{} (copy-on-write clone of the snapshot)", result.data_dir)
         }
-        Some(Placing::Copy) => result.data_dir.clone(),
+        Some(CopyMethod::Copy) => result.data_dir.clone(),
     };
     let mut rows = vec![
         [
@@ -385,31 +386,31 @@ fn for_people(plan: &Plan, result: &RestoreResult) -> String {
     output::table([title, ""], rows)
 }
 
-fn to_snapshot(
+fn write_snapshot_file(
     args: &Args,
-    chosen: &Chosen,
-    (moment, point): (Option<Wanted>, Option<RestorePoint>),
-    bump: Bump,
+    chosen: &SelectedSnapshot,
+    (moment, point): (Option<RecoveryTarget>, Option<RestorePoint>),
+    bump: RevisionBump,
 ) -> anyhow::Result<u8> {
     let Some(out) = &args.to_snapshot else {
         return Ok(exit_code::USAGE);
     };
-    if bump == Bump::None && moment.is_none() && !args.newest {
+    if bump == RevisionBump::None && moment.is_none() && !args.newest {
         output::error(
             "--to-snapshot requires --bump-revision, --bump-to-revision, --at or \
              --at-revision; otherwise the new snapshot would be identical to the original",
         );
         return Ok(exit_code::USAGE);
     }
-    let bar = Bar::new();
-    let mut source = restore::Source::open(&chosen.path)?;
+    let bar = TerminalProgress::new();
+    let mut source = restore::RestoreSource::open(&chosen.path)?;
     source.point = point;
     // An error is ignored here because it recurs when the snapshot is written.
-    let caveats = (!args.newest).then(|| caveats(&source, &bar));
+    let caveats = (!args.newest).then(|| point_in_time_caveats(&source, &bar));
     for caveat in caveats.iter().flatten().flatten() {
         bar.print(&output::one_line(&format!("note: {caveat}")));
     }
-    let (made, target) = raise_snapshot(
+    let (made, target) = write_standalone_snapshot(
         &source,
         out,
         bump,
@@ -423,7 +424,10 @@ fn to_snapshot(
         output::note(&format!("warning: {warning}"));
     }
     // The new snapshot gets a valid SHA-256, which hides how little its source was verified.
-    if matches!(made.proof, Proof::Content | Proof::NotCompared) {
+    if matches!(
+        made.proof,
+        VerificationMethod::Content | VerificationMethod::NotCompared
+    ) {
         let (source, proof) = (source.path.display(), made.proof.description());
         output::note(&format!("warning: {source}: {proof}"));
     }
@@ -437,7 +441,7 @@ fn to_snapshot(
         ),
     };
     output::print(&text);
-    Ok(exit_code::DONE)
+    Ok(exit_code::SUCCESS)
 }
 
 impl Args {
@@ -447,7 +451,10 @@ impl Args {
     }
 
     /// Returns the snapshot to restore and the point in time to roll it forward to.
-    fn find(&mut self, moment: Option<Wanted>) -> anyhow::Result<(Source, Option<RestorePoint>)> {
+    fn find_source(
+        &mut self,
+        moment: Option<RecoveryTarget>,
+    ) -> anyhow::Result<(ResolvedSource, Option<RestorePoint>)> {
         // Download an off-site backup to the disk that it will be restored on.
         let data_dir = self.data_dir();
         let place = self.to_snapshot.as_ref().unwrap_or(&data_dir);
@@ -457,7 +464,7 @@ impl Args {
             return self.find_newest(&beside);
         };
         let root = &self.backup_path;
-        let (source, found) = self.source.find_at(snapshot, root, &beside, moment)?;
+        let (source, found) = self.source.resolve_at(snapshot, root, &beside, moment)?;
         if let Some(latest) = &source.chosen.latest {
             output::note(&latest.reason);
         }
@@ -468,11 +475,14 @@ impl Args {
         Ok((source, found.and_then(|found| found.point)))
     }
 
-    fn find_newest(&mut self, beside: &Path) -> anyhow::Result<(Source, Option<RestorePoint>)> {
+    fn find_newest(
+        &mut self,
+        beside: &Path,
+    ) -> anyhow::Result<(ResolvedSource, Option<RestorePoint>)> {
         let root = &self.backup_path;
-        let latest = match self.source.find(LATEST, root, beside) {
+        let latest = match self.source.resolve(LATEST, root, beside) {
             Ok(latest) => Some(latest.chosen.path),
-            Err(error) if error.is::<ChoiceError>() => None,
+            Err(error) if error.is::<SelectSnapshotError>() => None,
             Err(error) => return Err(error),
         };
         let wal_dir = self.replaced_wal_dir.as_deref();
@@ -483,18 +493,25 @@ impl Args {
         if let Some((path, _)) = replaced.filter(|(data_dir, _)| !data_dir.is_dir()) {
             anyhow::bail!("--replaces {}: no such directory", path.display());
         }
-        let accepted = Accepted {
+        let accepted = SourceCheckOptions {
             etcd_version: self.etcd_version.as_deref().map(str::parse).transpose()?,
             skip_hash_check: false,
             allow_corrupt_alarm: self.allow_corrupt_alarm,
         };
-        let options = newest::options(root, latest.as_deref(), replaced, accepted, &Bar::new());
-        let rows = best(&options.all).map(|best| output::table(["NEWEST", ""], options.rows(best)));
+        let options = newest::find_options(
+            root,
+            latest.as_deref(),
+            replaced,
+            accepted,
+            &TerminalProgress::new(),
+        );
+        let rows = best_recovery_option(&options.all)
+            .map(|best| output::table(["NEWEST", ""], options.rows(best)));
         let text = options_table(&options.all) + &rows.unwrap_or_default();
         if !text.is_empty() {
             output::note(text.trim_end());
         }
-        let newest = newest::select(&options, root, replaced)?.with_context(|| {
+        let newest = newest::select_source(&options, root, replaced)?.with_context(|| {
             let root = root.display();
             format!(
                 "no usable backups found in {root}, and no usable etcd data directory. Use \
@@ -502,18 +519,20 @@ impl Args {
                  stopped member's data directory"
             )
         })?;
-        let source = self.source.find(&newest.path, root, beside)?;
+        let source = self.source.resolve(&newest.path, root, beside)?;
         self.skip_hash_check = newest.is_database;
         // An unreadable data directory cannot inform the revision bump. The table above has already
         // reported the problem.
-        if replaced.is_some_and(|(data_dir, wal_dir)| OldMember::read(data_dir, wal_dir).is_err()) {
+        if replaced
+            .is_some_and(|(data_dir, wal_dir)| StoppedMember::read(data_dir, wal_dir).is_err())
+        {
             (self.replaces, self.replaced_wal_dir) = (None, None);
         }
         Ok((source, newest.point))
     }
 
-    fn witnesses(&self, chosen: &Chosen) -> Witnesses {
-        Witnesses {
+    fn witnesses(&self, chosen: &SelectedSnapshot) -> RevisionSources {
+        RevisionSources {
             repositories: chosen.repositories.clone(),
             data_dir: self.replaces.clone(),
             wal_dir: self.replaced_wal_dir.clone(),
@@ -524,13 +543,13 @@ impl Args {
     /// Returns the restore settings and the member's advertised peer URLs.
     fn settings(
         &self,
-        chosen: &Chosen,
+        chosen: &SelectedSnapshot,
         point: Option<RestorePoint>,
-        bump: Bump,
+        bump: RevisionBump,
     ) -> Result<(RestoreSettings, Vec<String>), String> {
         let text = |problem: &dyn ToString| problem.to_string();
         let cluster = InitialCluster::parse(&self.initial_cluster).map_err(|error| text(&error))?;
-        let advertised = peer_urls(
+        let advertised = parse_peer_urls(
             "--initial-advertise-peer-urls",
             &self.initial_advertise_peer_urls,
         )
@@ -542,13 +561,13 @@ impl Args {
             .transpose()
             .map_err(|error| text(&error))?;
         let identity = match (&self.initial_cluster_token, &self.restore_id) {
-            (Some(token), _) => Identity::Token(token.clone()),
-            (None, Some(id)) => Identity::Restore {
+            (Some(token), _) => ClusterIdSeed::Token(token.clone()),
+            (None, Some(id)) => ClusterIdSeed::Restore {
                 id: RestoreId::parse(id).map_err(|error| text(&error))?,
                 is_given: true,
             },
-            (None, None) => Identity::Restore {
-                id: random_id().map_err(|error| error.to_string())?,
+            (None, None) => ClusterIdSeed::Restore {
+                id: random_restore_id().map_err(|error| error.to_string())?,
                 is_given: false,
             },
         };
@@ -561,7 +580,7 @@ impl Args {
             cluster,
             identity,
             bump,
-            id: random_id()
+            id: random_restore_id()
                 .map_err(|error| error.to_string())?
                 .as_str()
                 .into(),

@@ -6,12 +6,12 @@ use crate::cli::output;
 use crate::cli::runtime::runtime;
 use anyhow::{Context, anyhow, ensure};
 use clap::ValueEnum;
-use cluster_client::status::runbook::{read_facts, remember};
+use cluster_client::status::runbook::{read_runbook_inputs, record_generated};
 use jiff::Timestamp;
-use recovery::runbook::{html, markdown};
+use recovery::runbook::{render_html, render_markdown};
 use std::time::Duration;
 
-const ANSWER_WITHIN: Duration = Duration::from_secs(20);
+const API_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Generate a printable disaster recovery runbook for this cluster
 ///
@@ -44,7 +44,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let now = Timestamp::now();
     runtime()?.block_on(async {
         let (config, client) = args.cluster.config_and_client().await?;
-        let reading = tokio::time::timeout(ANSWER_WITHIN, read_facts(&client)).await;
+        let reading = tokio::time::timeout(API_TIMEOUT, read_runbook_inputs(&client)).await;
         let facts = reading
             .ok()
             .context(
@@ -63,12 +63,12 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
              label, so etcd appears to run outside this cluster"
         );
         let server = config.cluster_url.to_string();
-        let text = markdown(&facts, server.trim_end_matches('/'), now);
+        let text = render_markdown(&facts, server.trim_end_matches('/'), now);
         output::print(&match args.output {
             Format::Markdown => text,
-            Format::Html => html(&text),
+            Format::Html => render_html(&text),
         });
-        let remembering = tokio::time::timeout(ANSWER_WITHIN, remember(&client, &facts, now));
+        let remembering = tokio::time::timeout(API_TIMEOUT, record_generated(&client, &facts, now));
         let remembered = remembering
             .await
             .map(|written| written.map_err(|error| error.to_string()))
@@ -80,7 +80,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
                  runbook is out of date"
             ));
         }
-        Ok(exit_code::DONE)
+        Ok(exit_code::SUCCESS)
     })
 }
 
@@ -89,17 +89,17 @@ mod tests {
     use super::*;
     use crate::Cli;
     use clap::Parser;
-    use cluster_client::status::runbook::{RunbookFacts, RunbookNode};
+    use cluster_client::status::runbook::{RunbookInputs, RunbookNode};
     use platform::Platform;
 
-    fn facts(platform: Platform) -> RunbookFacts {
+    fn facts(platform: Platform) -> RunbookInputs {
         let node = |number| RunbookNode {
             name: format!("node{number}"),
             address: format!("10.0.0.{number}"),
             version: "v1.34.2".into(),
             ..RunbookNode::default()
         };
-        RunbookFacts {
+        RunbookInputs {
             platform,
             namespace: "etcd-lifeboat".into(),
             nodes: (1..=3).map(node).collect(),
@@ -110,7 +110,7 @@ mod tests {
     }
 
     /// Extracts the argv of an `etcd-lifeboat` command from a shell line.
-    fn own_words(line: &str) -> Option<Vec<&str>> {
+    fn extract_argv(line: &str) -> Option<Vec<&str>> {
         let (before, own) = line.split_once("etcd-lifeboat ")?;
         if !before.chars().all(|c| c == ' ') && !before.ends_with('(') {
             return None;
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn each_command_on_the_page_is_one_that_the_program_takes() {
+    fn runbook_commands_parse() {
         let now = "2026-12-20T20:00:00Z".parse().unwrap();
         for platform in [
             Platform::Kubeadm,
@@ -136,10 +136,10 @@ mod tests {
             Platform::Kops,
             Platform::Talos,
         ] {
-            let text = markdown(&facts(platform), "https://10.0.0.9:6443", now);
+            let text = render_markdown(&facts(platform), "https://10.0.0.9:6443", now);
             let blocks = text.split("```").skip(1).step_by(2);
             let lines: Vec<_> = blocks.flat_map(str::lines).collect();
-            let own: Vec<_> = lines.iter().filter_map(|line| own_words(line)).collect();
+            let own: Vec<_> = lines.iter().filter_map(|line| extract_argv(line)).collect();
             assert!(!own.is_empty(), "{text}");
             for words in own {
                 if let Err(error) = Cli::try_parse_from(&words) {

@@ -3,7 +3,7 @@
 use crate::cli::exit_code;
 use crate::cli::output;
 use repository::directory::{DEFAULT_ROOT, Repository, describe_imported};
-use repository::transfer::send;
+use repository::transfer::send_backup;
 use std::io::IsTerminal;
 use std::path::PathBuf;
 
@@ -31,7 +31,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         );
         return Ok(exit_code::USAGE);
     }
-    let repository = Repository::open_own(&args.backup_path)?;
+    let repository = Repository::open_as_owner(&args.backup_path)?;
     let mut skipped = repository.entries()?;
     skipped.retain(|entry| entry.is_secondary && args.name.is_none());
     if let Some(imported) = describe_imported(&skipped) {
@@ -40,6 +40,6 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
              specify its name"
         ));
     }
-    send(&repository, args.name.as_deref(), out.lock())?;
-    Ok(exit_code::DONE)
+    send_backup(&repository, args.name.as_deref(), out.lock())?;
+    Ok(exit_code::SUCCESS)
 }

@@ -9,7 +9,7 @@ use serde_json::Value;
 use std::path::PathBuf;
 
 /// Manifests are a few KiB.
-const MAX_BYTES: u64 = 1 << 20;
+const MAX_MANIFEST_BYTES: u64 = 1 << 20;
 
 /// Print etcd's static pod manifest with a backup server sidecar added
 ///
@@ -47,7 +47,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let printed = match args.manifest {
         None => kubeadm_patch(&args.image),
         Some(path) => {
-            let bytes = read_small(&path, MAX_BYTES)
+            let bytes = read_small(&path, MAX_MANIFEST_BYTES)
                 .with_context(|| format!("cannot read {}", path.display()))?;
             let text = String::from_utf8(bytes)
                 .with_context(|| format!("{} is not valid UTF-8", path.display()))?;
@@ -57,5 +57,5 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         }
     };
     output::print(&serde_saphyr::to_string(&printed)?);
-    Ok(exit_code::DONE)
+    Ok(exit_code::SUCCESS)
 }

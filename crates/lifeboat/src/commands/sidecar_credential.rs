@@ -6,7 +6,7 @@ use crate::cli::output;
 use crate::cli::runtime::runtime;
 use cluster_client::names::default_namespace;
 use repository::directory::DEFAULT_ROOT;
-use server::Credential;
+use server::NodeCredential;
 use std::path::PathBuf;
 
 /// Create the credential for the backup server sidecar on this node
@@ -38,7 +38,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let credential = runtime.block_on(async {
         let (config, client) = args.cluster.config_and_client().await?;
         let namespace = default_namespace(false);
-        anyhow::Ok(Credential::create(&config, &client, namespace, &args.node_name).await?)
+        anyhow::Ok(NodeCredential::create(&config, &client, namespace, &args.node_name).await?)
     })?;
     // The backup server connects directly, even if this command used a proxy.
     if let Err(problem) = runtime.block_on(credential.check_connection()) {
@@ -55,5 +55,5 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         path.display(),
         credential.expires_at()
     ));
-    Ok(exit_code::DONE)
+    Ok(exit_code::SUCCESS)
 }

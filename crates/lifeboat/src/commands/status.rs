@@ -8,7 +8,7 @@ use crate::cli::runtime::runtime;
 use anyhow::anyhow;
 use cluster_api::resources::OffsiteStatus;
 use cluster_client::status::overview;
-use cluster_client::status::overview::{NodeOverview, Overview};
+use cluster_client::status::overview::{ClusterOverview, NodeOverview};
 use cluster_client::status::runbook;
 use cluster_client::status::runbook::RunbookStatus;
 use cluster_client::status::write_check;
@@ -18,7 +18,7 @@ use serde::Serialize;
 use std::time::Duration;
 
 /// Keeps an unresponsive API server from blocking the command for minutes.
-const ANSWER_WITHIN: Duration = Duration::from_secs(20);
+const API_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Show the backup status of every node and report any problems
 ///
@@ -39,9 +39,9 @@ pub(crate) struct Args {
 
 /// The command's output. Scripts depend on its JSON.
 #[derive(Serialize)]
-struct Status<'s> {
+struct StatusOutput<'s> {
     #[serde(flatten)]
-    overview: &'s Overview,
+    overview: &'s ClusterOverview,
     #[serde(skip_serializing_if = "Option::is_none")]
     runbook: Option<&'s RunbookStatus>,
 }
@@ -51,7 +51,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let (overview, runbook) = runtime()?.block_on(async {
         let client = args.cluster.client().await?;
         let runbook = async {
-            let reading = tokio::time::timeout(ANSWER_WITHIN, runbook::read_status(&client));
+            let reading = tokio::time::timeout(API_TIMEOUT, runbook::read_status(&client));
             Ok(reading.await.ok().flatten())
         };
         let writes = async { Ok(write_check::observe(&client).await) };
@@ -60,13 +60,15 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         anyhow::Ok((overview.with_writes(writes), runbook))
     })?;
     let text = match args.output {
-        Format::Json => output::json(&Status {
+        Format::Json => output::json(&StatusOutput {
             overview: &overview,
             runbook: runbook.as_ref(),
         })?,
         Format::Table => {
             let nodes = Painter::stdout().columns(&table(&overview, now), &["STATE"]);
-            nodes + &former(&overview) + &of_runbook(runbook.as_ref(), now)
+            nodes
+                + &describe_previous_clusters(&overview)
+                + &describe_runbook(runbook.as_ref(), now)
         }
     };
     output::print(&text);
@@ -77,9 +79,9 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         output::note(warning);
     }
     Ok(if overview.ok {
-        exit_code::DONE
+        exit_code::SUCCESS
     } else {
-        exit_code::FAILED
+        exit_code::FAILURE
     })
 }
 
@@ -118,11 +120,11 @@ pub(crate) fn list(args: Args) -> anyhow::Result<u8> {
         }
     };
     output::print(&text);
-    Ok(exit_code::DONE)
+    Ok(exit_code::SUCCESS)
 }
 
-async fn read_overview(client: &Client, now: Timestamp) -> anyhow::Result<Overview> {
-    let read = tokio::time::timeout(ANSWER_WITHIN, overview::read_overview(client, now)).await;
+async fn read_overview(client: &Client, now: Timestamp) -> anyhow::Result<ClusterOverview> {
+    let read = tokio::time::timeout(API_TIMEOUT, overview::read_overview(client, now)).await;
     read.map_err(|_| {
         anyhow!(
             "the API server is not responding. On a control-plane node, run `etcd-lifeboat \
@@ -137,7 +139,7 @@ async fn read_overview(client: &Client, now: Timestamp) -> anyhow::Result<Overvi
 }
 
 /// Reports whether the last generated runbook is still up to date.
-fn of_runbook(runbook: Option<&RunbookStatus>, now: Timestamp) -> String {
+fn describe_runbook(runbook: Option<&RunbookStatus>, now: Timestamp) -> String {
     let Some(runbook) = runbook else {
         return String::new();
     };
@@ -149,11 +151,11 @@ fn of_runbook(runbook: Option<&RunbookStatus>, now: Timestamp) -> String {
             output::one_line(&runbook.changes.join(", "))
         )
     };
-    let written = output::one_line(&age(&runbook.written_at, now));
+    let written = output::one_line(&format_age(&runbook.written_at, now));
     format!("\nThe runbook was generated {written}; {since}\n")
 }
 
-fn table(overview: &Overview, now: Timestamp) -> String {
+fn table(overview: &ClusterOverview, now: Timestamp) -> String {
     let none = || "-".to_string();
     // Off-site backups are optional.
     let has_copies = overview.nodes.iter().any(|node| node.offsite.is_some());
@@ -166,24 +168,27 @@ fn table(overview: &Overview, now: Timestamp) -> String {
             output::one_line(&node.node),
             node.state.to_string(),
             newest.map_or_else(none, |newest| {
-                output::one_line(&age(&newest.finished_at, now))
+                output::one_line(&format_age(&newest.finished_at, now))
             }),
             newest.map_or_else(none, |newest| newest.revision.to_string()),
             newest.map_or_else(none, |newest| size(newest.size_bytes)),
             node.kept.to_string(),
         ];
         if has_copies {
-            let copied = node.offsite.as_ref().map(|offsite| copied(offsite, now));
+            let copied = node
+                .offsite
+                .as_ref()
+                .map(|offsite| format_last_upload(offsite, now));
             row.push(copied.unwrap_or_else(none));
         }
-        row.push(next(node, now).unwrap_or_else(none));
+        row.push(format_next_due(node, now).unwrap_or_else(none));
         row.push(node.problem.as_deref().map_or_else(none, output::one_line));
         row
     });
     output::table(header, rows)
 }
 
-fn former(overview: &Overview) -> String {
+fn describe_previous_clusters(overview: &ClusterOverview) -> String {
     let lines = overview.nodes.iter().flat_map(|node| {
         let former = node.former_clusters.iter();
         former.map(|former| {
@@ -196,9 +201,9 @@ fn former(overview: &Overview) -> String {
     lines.map(|line| output::one_line(&line) + "\n").collect()
 }
 
-fn copied(offsite: &OffsiteStatus, now: Timestamp) -> String {
+fn format_last_upload(offsite: &OffsiteStatus, now: Timestamp) -> String {
     let last = offsite.last_copied.as_ref();
-    let when = last.map_or("never".into(), |last| age(&last.copied_at, now));
+    let when = last.map_or("never".into(), |last| format_age(&last.copied_at, now));
     output::one_line(&when)
 }
 
@@ -206,24 +211,27 @@ fn size(bytes: i64) -> String {
     output::bytes(u64::try_from(bytes).unwrap_or_default())
 }
 
-fn age(time: &str, now: Timestamp) -> String {
+fn format_age(time: &str, now: Timestamp) -> String {
     match time.parse::<Timestamp>() {
-        Ok(time) => format!("{} ago", short(now.duration_since(time).as_secs())),
+        Ok(time) => format!(
+            "{} ago",
+            format_duration(now.duration_since(time).as_secs())
+        ),
         Err(_) => time.into(),
     }
 }
 
-fn next(node: &NodeOverview, now: Timestamp) -> Option<String> {
+fn format_next_due(node: &NodeOverview, now: Timestamp) -> Option<String> {
     let due: Timestamp = node.next_due.as_ref()?.parse().ok()?;
     let seconds = due.duration_since(now).as_secs();
     Some(if seconds > 0 {
-        format!("in {}", short(seconds))
+        format!("in {}", format_duration(seconds))
     } else {
         "now".into()
     })
 }
 
-fn short(seconds: i64) -> String {
+fn format_duration(seconds: i64) -> String {
     match seconds {
         ..120 => format!("{} s", seconds.max(0)),
         120..7200 => format!("{} min", seconds / 60),

@@ -4,7 +4,7 @@ use crate::cli::exit_code;
 use crate::cli::flags::cluster::ClusterArgs;
 use crate::cli::output;
 use crate::cli::runtime::runtime;
-use cluster_client::support_bundle::Bundle;
+use cluster_client::support_bundle::SupportBundle;
 use jiff::Timestamp;
 use std::path::PathBuf;
 use text::escape::counted;
@@ -34,15 +34,15 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let now = Timestamp::now();
     let runtime = runtime()?;
     let client = runtime.block_on(args.cluster.client())?;
-    let bundle = runtime.block_on(Bundle::create(&client, &args.to, now))?;
+    let bundle = runtime.block_on(SupportBundle::create(&client, &args.to, now))?;
     let files = counted(bundle.files, "file");
     output::print(&format!("{}: {files}\n", bundle.path.display()));
     if bundle.problems.is_empty() {
-        return Ok(exit_code::DONE);
+        return Ok(exit_code::SUCCESS);
     }
     bundle.write_problems()?;
     for problem in &bundle.problems {
         output::error(&problem.to_string());
     }
-    Ok(exit_code::FAILED)
+    Ok(exit_code::FAILURE)
 }

@@ -3,14 +3,14 @@
 use crate::cli::exit_code;
 use crate::cli::flags::connection::ConnectionArgs;
 use crate::cli::output::{self, Format};
-use crate::cli::progress_bar::Bar;
-use crate::cli::report::for_people;
+use crate::cli::progress_bar::TerminalProgress;
+use crate::cli::report::format_report;
 use crate::cli::runtime::runtime;
-use crate::cli::source::{Source, SourceArgs};
+use crate::cli::source::{ResolvedSource, SourceArgs};
 use clap::ValueEnum;
-use etcd_client::Connection;
+use etcd_client::ConnectionConfig;
 use repository::directory::DEFAULT_ROOT;
-use repository::verify::snapshot::{Level, Options, verify, verify_against_member};
+use repository::verify::snapshot::{VerifyLevel, VerifyOptions, verify, verify_against_member};
 use std::path::{Path, PathBuf};
 
 /// Verify that a snapshot is complete and restorable, and show its details
@@ -75,11 +75,11 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             return Ok(exit_code::USAGE);
         }
     };
-    let source = args.snapshot()?;
+    let source = args.find_source()?;
     let path = source
         .as_ref()
         .map_or(&args.path, |source| &source.chosen.path);
-    let bar = Bar::new();
+    let bar = TerminalProgress::new();
     let report = match against {
         None => verify(path, &options, &bar),
         Some(connection) => {
@@ -90,32 +90,34 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let report = report?;
     let text = match args.output {
         Format::Json => output::json(&report)?,
-        Format::Table => for_people(&report.file.display().to_string(), &report),
+        Format::Table => format_report(&report.file.display().to_string(), &report),
     };
     output::print(&text);
     Ok(if report.ok {
-        exit_code::DONE
+        exit_code::SUCCESS
     } else {
-        exit_code::FAILED
+        exit_code::FAILURE
     })
 }
 
 impl Args {
     /// Resolves a backup name or off-site URL. Returns `None` for a filesystem path.
-    fn snapshot(&self) -> anyhow::Result<Option<Source>> {
+    fn find_source(&self) -> anyhow::Result<Option<ResolvedSource>> {
         let is_name = |name: &&str| !name.contains('/') || name.contains("://");
         let name = self.path.to_str().filter(is_name);
         let Some(name) = name.filter(|_| self.path.symlink_metadata().is_err()) else {
             return Ok(None);
         };
-        let source = self.source.find(name, &self.backup_path, Path::new("."))?;
+        let source = self
+            .source
+            .resolve(name, &self.backup_path, Path::new("."))?;
         if let Some(latest) = &source.chosen.latest {
             output::note(&latest.reason);
         }
         Ok(Some(source))
     }
 
-    fn options(&self) -> Result<(Options, Option<Connection>), String> {
+    fn options(&self) -> Result<(VerifyOptions, Option<ConnectionConfig>), String> {
         let level = self.level.unwrap_or(match self.against {
             Some(_) => LevelArg::Member,
             None => LevelArg::Content,
@@ -139,11 +141,11 @@ impl Args {
         let against = endpoint
             .map(|endpoint| self.connection.to_connection(endpoint))
             .transpose()?;
-        let options = Options {
+        let options = VerifyOptions {
             level: match level {
-                LevelArg::Trailer => Level::Trailer,
-                LevelArg::Structure => Level::Structure,
-                LevelArg::Content | LevelArg::Member => Level::Content,
+                LevelArg::Trailer => VerifyLevel::Trailer,
+                LevelArg::Structure => VerifyLevel::Structure,
+                LevelArg::Content | LevelArg::Member => VerifyLevel::Content,
             },
             // An explicit level above `trailer` signals that the file may have no checksum.
             trailer_optional: self.level.is_some_and(|level| level != LevelArg::Trailer),

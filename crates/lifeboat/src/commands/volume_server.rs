@@ -1,19 +1,19 @@
 //! Implements `etcd-lifeboat volume-server`, which runs in the pod that mounts a node's volume.
 
 use crate::cli::exit_code;
-use crate::cli::flags::retention::{RetentionArgs, Type};
+use crate::cli::flags::retention::{RetentionArgs, RetentionTypeArg};
 use crate::cli::logging::{self, LogFormat};
 use crate::cli::output;
 use crate::cli::runtime::runtime;
-use host::sandbox;
 use anyhow::Context;
 use backup::stop::Stop;
+use host::sandbox;
 use repository::directory::DEFAULT_ROOT;
-use server::volume_server::{Options, Outcome};
+use server::volume_server::{VolumeServerOptions, VolumeServerOutcome};
 use std::path::PathBuf;
 use std::time::Duration;
 
-const DEFAULT_NUMBER: u64 = 3;
+const DEFAULT_MAX_BACKUPS: u64 = 3;
 
 /// Copy each of this node's verified backups to a volume
 ///
@@ -39,7 +39,7 @@ pub(crate) struct Args {
         default_value = "RetentionNumber",
         help_heading = "Retention"
     )]
-    kind: Type,
+    kind: RetentionTypeArg,
     #[command(flatten)]
     retention: RetentionArgs,
     /// Name of this node; the volume's status is reported in its NodeBackup
@@ -54,7 +54,7 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
-    let policy = match args.retention.policy(args.kind, DEFAULT_NUMBER) {
+    let policy = match args.retention.policy(args.kind, DEFAULT_MAX_BACKUPS) {
         Ok(policy) => policy,
         Err(problem) => {
             output::error(&problem);
@@ -66,16 +66,16 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             "--volume-path {}: no such directory; mount the volume there first",
             args.volume_path.display()
         ));
-        return Ok(exit_code::FAILED);
+        return Ok(exit_code::FAILURE);
     }
     logging::start(args.log_format);
-    if let Err(problem) = sandbox::write_only_below(&args.volume_path) {
+    if let Err(problem) = sandbox::restrict_writes_to(&args.volume_path) {
         tracing::warn!(
             "cannot enable the filesystem sandbox: {problem}. Continuing without it, so this \
              process can write outside the volume directory"
         );
     }
-    let options = Options {
+    let options = VolumeServerOptions {
         backup_path: args.backup_path,
         volume_path: args.volume_path,
         policy,
@@ -86,8 +86,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let code = runtime.block_on(async {
         let stop = Stop::on_signals().context("cannot install signal handlers")?;
         Ok(match server::volume_server::run(&options, stop).await? {
-            Outcome::Done => exit_code::DONE,
-            Outcome::CopyFailed => exit_code::FAILED,
+            VolumeServerOutcome::Done => exit_code::SUCCESS,
+            VolumeServerOutcome::CopyFailed => exit_code::FAILURE,
         })
     });
     // A copy that is blocked on a hung disk must not keep the process alive.

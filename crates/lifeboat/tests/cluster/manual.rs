@@ -1,7 +1,7 @@
 //! Tests that the commands in the documentation work as written, in page order, on a real API
 //! server and its nodes.
 
-use crate::support::cluster::{Operated, bare_cluster, get};
+use crate::support::cluster::{OperatorCluster, bare_cluster, get};
 use crate::support::manual::{Shell, blocks, page};
 use crate::support::node;
 use crate::support::node::{told, wait_until};
@@ -42,7 +42,7 @@ fn each_command_in_the_pages_works_as_it_is_written() {
     };
     // The operator's permissions may be deleted before its pods.
     cluster.may_be_refused = true;
-    let gone = |cluster: &Operated| {
+    let gone = |cluster: &OperatorCluster| {
         wait_until("its namespace to go", || {
             get(cluster, &["namespace", "etcd-lifeboat"])
                 .is_none()
@@ -112,7 +112,7 @@ fn each_command_in_the_pages_works_as_it_is_written() {
 }
 
 #[test]
-fn whatever_is_called_a_command_in_a_sentence_is_in_a_block_as_well() {
+fn inline_commands_also_appear_in_a_code_block() {
     let pages = PAGES.map(page);
     let commands: Vec<_> = pages
         .iter()

@@ -6,11 +6,11 @@ use kube::api::{ListParams, PostParams};
 use kube::core::Request;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use test_support::kubernetes::cluster::Cluster;
-use test_support::kubernetes::examples::{Example, upstream_examples};
+use test_support::kubernetes::cluster::TestCluster;
+use test_support::kubernetes::examples::{UpstreamExample, upstream_examples};
 
 /// Lists `path`, or creates `body` there. Returns `None` if the API server refuses.
-fn ask(cluster: &Cluster, path: &str, body: Option<Vec<u8>>) -> Option<Value> {
+fn ask(cluster: &TestCluster, path: &str, body: Option<Vec<u8>>) -> Option<Value> {
     let request = Request::new(path);
     let request = match body {
         Some(body) => request.create(&PostParams::default(), body).unwrap(),
@@ -31,7 +31,7 @@ fn root_of(api_version: &str) -> String {
 }
 
 /// Maps each listable kind of an API version to its plural and whether it is namespaced.
-fn resources(cluster: &Cluster, api_version: &str) -> BTreeMap<String, (String, bool)> {
+fn resources(cluster: &TestCluster, api_version: &str) -> BTreeMap<String, (String, bool)> {
     let all = ask(cluster, &root_of(api_version), None).unwrap_or_default();
     let all = all["resources"].as_array().cloned().unwrap_or_default();
     let listed = all.iter().filter_map(|one| {
@@ -53,10 +53,10 @@ fn every_object_in_a_backup_reads_as_kubectl_shows_it() {
     let Some(examples) = upstream_examples() else {
         return;
     };
-    let cluster = Cluster::start(&options);
+    let cluster = TestCluster::start(&options);
     let _ = cluster.kubectl_ok(&["create", "namespace", "shop"]);
     let mut created = 0;
-    for Example {
+    for UpstreamExample {
         api_version,
         resource,
         object: example,

@@ -16,14 +16,14 @@ mod support;
 use crate::support::node::restore::start_restored;
 use crate::support::node::{assert_all_whole, backup_once, lifeboat, list, names, text, told};
 use recovery::journal::Journal;
-use repository::logbook::{At, Day, Event};
+use repository::logbook::{DailySummary, LogbookEvent, Timestamped};
 use rstest::rstest;
 use serde_json::Value;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use tempfile::TempDir;
-use test_support::etcd_binaries::require_usual;
-use test_support::etcd_server::Server;
+use test_support::etcd_binaries::require_default;
+use test_support::etcd_server::TestEtcd;
 
 /// Copies a sample repository into `dir` and sets the file modes that git does not preserve.
 fn backups_of(version: u8, dir: &Path) -> PathBuf {
@@ -53,10 +53,8 @@ fn sample(name: &str, dir: &Path) -> PathBuf {
 }
 
 #[rstest]
-fn backups_of_a_released_version_are_listed_verified_restored_and_kept(
-    #[values(1, 2)] version: u8,
-) {
-    let Some(binaries) = require_usual() else {
+fn released_backups_can_be_listed_verified_restored_and_pruned(#[values(1, 2)] version: u8) {
+    let Some(binaries) = require_default() else {
         return;
     };
     let dir = TempDir::new().unwrap();
@@ -80,7 +78,7 @@ fn backups_of_a_released_version_are_listed_verified_restored_and_kept(
     }
 
     // Retention applies to old and new backups alike, and keeps a held one.
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     server.etcdctl_ok(&["put", "key", "value"]);
     let made = backup_once(&server, &repository, &["--type=None"]);
     assert!(made.status.success(), "{}", told(&made));
@@ -102,8 +100,8 @@ fn backups_of_a_released_version_are_listed_verified_restored_and_kept(
 }
 
 #[test]
-fn a_change_log_of_a_released_version_leads_to_any_moment() {
-    let Some(binaries) = require_usual() else {
+fn released_change_log_restores_every_revision() {
+    let Some(binaries) = require_default() else {
         return;
     };
     let dir = TempDir::new().unwrap();
@@ -173,11 +171,11 @@ fn a_logbook_of_a_released_version_is_read_completely() {
         );
         // The command prints lines that it does not understand too, so check that this one is.
         let understood = if stored["kind"] == "day" {
-            let mut day: Day = serde_json::from_str(line).unwrap();
+            let mut day: DailySummary = serde_json::from_str(line).unwrap();
             day.other.retain(|name, _| name == "at" || name == "kind");
             serde_json::to_value(day)
         } else {
-            serde_json::to_value(serde_json::from_str::<At<Event>>(line).unwrap())
+            serde_json::to_value(serde_json::from_str::<Timestamped<LogbookEvent>>(line).unwrap())
         };
         assert!(contains(&understood.unwrap(), &stored), "{line}");
     }

@@ -8,16 +8,16 @@ use std::process::Command;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tempfile::TempDir;
-use test_support::bolt_file::{Node, Options, Tree, with_trailer, write};
-use test_support::etcd_binaries::{Binaries, VERSIONS, require};
-use test_support::etcd_content::{Store, revision, set, tombstone};
-use test_support::etcd_start::{Started, start};
+use test_support::bolt_file::{BoltFileOptions, BoltNode, BoltTree, with_trailer, write};
+use test_support::etcd_binaries::{EtcdInstallation, VERSIONS, require};
+use test_support::etcd_content::{MvccModel, revision, set, tombstone};
+use test_support::etcd_start::{EtcdStartOutcome, start};
 
 const LEASE: i64 = 0x0b04_a20e_53c4_e106;
 
 /// Returns a valid database with authentication and a lease that every etcd version can read.
-fn good() -> Tree {
-    let mut records = Store::default();
+fn good() -> BoltTree {
+    let mut records = MvccModel::default();
     records.put(b"a", b"1");
     records.put_with_lease(b"b", b"2", LEASE);
     records.delete(b"a");
@@ -70,21 +70,21 @@ struct Case {
     file: Vec<u8>,
 }
 
-fn case(name: &str, verdict: Verdict, change: impl Fn(&mut Tree)) -> Case {
+fn case(name: &str, verdict: Verdict, change: impl Fn(&mut BoltTree)) -> Case {
     let mut tree = good();
     change(&mut tree);
     Case {
         name: name.into(),
         verdict,
-        file: with_trailer(write(&tree, &Options::default())),
+        file: with_trailer(write(&tree, &BoltFileOptions::default())),
     }
 }
 
-fn nested(tree: &mut Tree, bucket: &[u8], key: &[u8]) {
-    let Some(Node::Bucket(bucket)) = tree.get_mut(bucket) else {
+fn nested(tree: &mut BoltTree, bucket: &[u8], key: &[u8]) {
+    let Some(BoltNode::Bucket(bucket)) = tree.get_mut(bucket) else {
         panic!("no such bucket");
     };
-    bucket.insert(key.into(), Node::Bucket(Tree::new()));
+    bucket.insert(key.into(), BoltNode::Bucket(BoltTree::new()));
 }
 
 fn cases() -> Vec<Case> {
@@ -246,9 +246,9 @@ fn cases() -> Vec<Case> {
             nested(tree, bucket.as_bytes(), name.as_bytes());
         }));
     }
-    let options = Options {
+    let options = BoltFileOptions {
         txid: u64::MAX,
-        ..Options::default()
+        ..BoltFileOptions::default()
     };
     all.push(Case {
         name: "the last transaction there is".into(),
@@ -266,8 +266,8 @@ fn verify(file: &Path) -> (bool, String) {
 }
 
 #[test]
-fn whatever_a_version_of_etcd_does_not_start_from_is_refused_and_nothing_else() {
-    let all: Option<Vec<Binaries>> = VERSIONS.into_iter().map(require).collect();
+fn verify_rejects_exactly_the_snapshots_that_break_etcd() {
+    let all: Option<Vec<EtcdInstallation>> = VERSIONS.into_iter().map(require).collect();
     let Some(all) = all else { return };
     let dir = TempDir::new().unwrap();
     let cases = cases();
@@ -290,8 +290,10 @@ fn whatever_a_version_of_etcd_does_not_start_from_is_refused_and_nothing_else() 
             let died: Vec<_> = all
                 .iter()
                 .filter_map(|binaries| match start(binaries, file) {
-                    Started::Serves => None,
-                    Started::Died(problem) => Some(format!("{}: {problem}", binaries.version)),
+                    EtcdStartOutcome::Serves => None,
+                    EtcdStartOutcome::Died(problem) => {
+                        Some(format!("{}: {problem}", binaries.version))
+                    }
                 })
                 .collect();
             let as_expected = match case.verdict {

@@ -5,8 +5,8 @@
 
 use crate::support::node::restore::read_log_of;
 use crate::support::node::{
-    Agent, assert_all_whole, backup_command, backup_once, command, fill_with_noise, names,
-    open_reads, renew_noise, text, told, wait_for_first_mib, wait_until,
+    BackupServerProcess, assert_all_whole, backup_command, backup_once, command, fill_with_noise,
+    names, open_reads, renew_noise, text, told, wait_for_first_mib, wait_until,
 };
 use repository::change_log::ChangeLog;
 use repository::directory::Repository;
@@ -16,25 +16,25 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
-use test_support::etcd_binaries::require_usual;
-use test_support::etcd_server::Server;
-use test_support::faulty_disk::{FaultyDisk, Filesystem};
+use test_support::etcd_binaries::require_default;
+use test_support::etcd_server::TestEtcd;
+use test_support::faulty_disk::{FaultyDisk, FaultyDiskFormat};
 
 /// Creates a repository with `backups` backups on a disk that has no space for another.
 fn full_repository(
-    filesystem: Filesystem,
+    filesystem: FaultyDiskFormat,
     backups: usize,
-) -> Option<(Server, FaultyDisk, PathBuf)> {
-    let binaries = require_usual()?;
+) -> Option<(TestEtcd, FaultyDisk, PathBuf)> {
+    let binaries = require_default()?;
     let disk = FaultyDisk::mount(filesystem, 700)?;
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     fill_with_noise(&server, 24);
     let repository = disk.path().join("backups");
     for number in 0..backups {
         let output = backup_once(&server, &repository, &[]);
         assert!(output.status.success(), "{}", told(&output));
         // So that the backups share no pages.
-        if filesystem != Filesystem::Ext4 {
+        if filesystem != FaultyDiskFormat::Ext4 {
             renew_noise(&server, 24, number as u64 + 1);
         }
     }
@@ -43,12 +43,10 @@ fn full_repository(
 }
 
 #[rstest]
-#[case(Filesystem::Ext4)]
-#[case(Filesystem::Xfs)]
-#[case(Filesystem::Btrfs)]
-fn a_filesystem_that_frees_space_late_costs_one_backup_where_one_is_enough(
-    #[case] filesystem: Filesystem,
-) {
+#[case(FaultyDiskFormat::Ext4)]
+#[case(FaultyDiskFormat::Xfs)]
+#[case(FaultyDiskFormat::Btrfs)]
+fn delayed_space_reclaim_removes_only_one_backup(#[case] filesystem: FaultyDiskFormat) {
     let Some((server, _disk, repository)) = full_repository(filesystem, 5) else {
         return;
     };
@@ -63,13 +61,13 @@ fn a_filesystem_that_frees_space_late_costs_one_backup_where_one_is_enough(
 
 #[test]
 fn backups_that_share_all_their_space_are_not_removed_in_vain() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let Some(disk) = FaultyDisk::mount(Filesystem::Xfs, 700) else {
+    let Some(disk) = FaultyDisk::mount(FaultyDiskFormat::Xfs, 700) else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     fill_with_noise(&server, 24);
     let repository = disk.path().join("backups");
     for _ in 0..5 {
@@ -93,8 +91,8 @@ fn backups_that_share_all_their_space_are_not_removed_in_vain() {
 }
 
 #[test]
-fn a_backup_that_somebody_reads_frees_nothing_and_no_other_is_removed_for_it() {
-    let Some((server, _disk, repository)) = full_repository(Filesystem::Ext4, 5) else {
+fn open_deleted_backup_does_not_cause_more_removals() {
+    let Some((server, _disk, repository)) = full_repository(FaultyDiskFormat::Ext4, 5) else {
         return;
     };
     let before = names(&repository, "backup");
@@ -121,15 +119,15 @@ fn a_backup_that_somebody_reads_frees_nothing_and_no_other_is_removed_for_it() {
 
 #[test]
 fn a_backup_gets_the_space_that_it_needs_from_the_oldest_changes() {
-    let Some((server, disk, repository)) = full_repository(Filesystem::Ext4, 2) else {
+    let Some((server, disk, repository)) = full_repository(FaultyDiskFormat::Ext4, 2) else {
         return;
     };
     // Neither backup may be removed, so only the change log can free space.
-    let log = ChangeLog::of(&Repository::open(&repository).unwrap());
+    let log = ChangeLog::for_repository(&Repository::open(&repository).unwrap());
     disk.free_all();
     fill_with_noise(&server, 12);
     read_log_of(&log, 7, &server.snapshot("read.db", &[]), 0);
-    let before = log.reach().unwrap().unwrap();
+    let before = log.coverage().unwrap().unwrap();
     disk.leave_free(20);
     let backups = names(&repository, "backup");
     let output = backup_once(&server, &repository, &[]);
@@ -140,21 +138,21 @@ fn a_backup_gets_the_space_that_it_needs_from_the_oldest_changes() {
         told(&output)
     );
     assert_eq!(names(&repository, "backup")[1..], backups);
-    let now = log.reach().unwrap().unwrap();
+    let now = log.coverage().unwrap().unwrap();
     assert!(now.bytes < before.bytes && now.until == before.until);
 }
 
 #[test]
-fn a_backup_takes_only_what_is_missing_from_the_change_log_when_an_old_backup_frees_the_rest() {
-    let Some((server, disk, repository)) = full_repository(Filesystem::Ext4, 3) else {
+fn change_log_is_trimmed_only_by_the_remaining_shortfall() {
+    let Some((server, disk, repository)) = full_repository(FaultyDiskFormat::Ext4, 3) else {
         return;
     };
     disk.free_all();
     fill_with_noise(&server, 12);
-    let log = ChangeLog::of(&Repository::open(&repository).unwrap());
+    let log = ChangeLog::for_repository(&Repository::open(&repository).unwrap());
     let snapshot = server.snapshot("read.db", &[]);
     read_log_of(&log, 7, &snapshot, 0);
-    let before = log.stored().unwrap();
+    let before = log.list_segments().unwrap();
     let backups = names(&repository, "backup");
     // All three backups have the same size. Removing the oldest leaves the run a few MiB short.
     let files = repository.join(&backups[0]).read_dir().unwrap().flatten();
@@ -164,7 +162,7 @@ fn a_backup_takes_only_what_is_missing_from_the_change_log_when_an_old_backup_fr
     let output = backup_once(&server, &repository, &[]);
     assert!(output.status.success(), "{}", told(&output));
     assert_eq!(names(&repository, "backup")[1..], backups[..2]);
-    let now = log.stored().unwrap();
+    let now = log.list_segments().unwrap();
     assert!(
         before.len() > 2 && now.len() == before.len() - 1,
         "{before:?} {now:?}"
@@ -180,7 +178,7 @@ fn set_immutable(dir: &Path, is_immutable: bool) {
 
 #[test]
 fn a_backup_that_cannot_be_removed_costs_the_next_one_and_not_the_run() {
-    let Some((server, _disk, repository)) = full_repository(Filesystem::Ext4, 5) else {
+    let Some((server, _disk, repository)) = full_repository(FaultyDiskFormat::Ext4, 5) else {
         return;
     };
     let before = names(&repository, "backup");
@@ -197,18 +195,18 @@ fn a_backup_that_cannot_be_removed_costs_the_next_one_and_not_the_run() {
 }
 
 #[test]
-fn after_a_disk_did_not_respond_a_backup_is_written_whole_and_the_next_one_shares_again() {
-    let Some(binaries) = require_usual() else {
+fn disk_hang_forces_one_full_backup() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let Some(disk) = FaultyDisk::mount(Filesystem::Xfs, 400) else {
+    let Some(disk) = FaultyDisk::mount(FaultyDiskFormat::Xfs, 400) else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     fill_with_noise(&server, 4);
     let repository = disk.path().join("backups");
     let logs = TempDir::new().unwrap();
-    let mut agent = Agent::start_logging_in(
+    let mut agent = BackupServerProcess::start_logging_in(
         &server,
         &repository,
         logs.path(),
@@ -234,7 +232,7 @@ fn after_a_disk_did_not_respond_a_backup_is_written_whole_and_the_next_one_share
 }
 
 /// Takes a throttled backup and corrupts its blocks on disk between the sync and the verification.
-fn backup_on_a_lying_disk(server: &Server, disk: &FaultyDisk, repository: &Path) -> Output {
+fn backup_on_a_lying_disk(server: &TestEtcd, disk: &FaultyDisk, repository: &Path) -> Output {
     let child = backup_command(server, repository, &["--max-bandwidth", "2"])
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
@@ -264,19 +262,17 @@ fn backup_on_a_lying_disk(server: &Server, disk: &FaultyDisk, repository: &Path)
 }
 
 #[rstest]
-#[case(Filesystem::Ext4)]
-#[case(Filesystem::Xfs)]
-#[case(Filesystem::Btrfs)]
-fn what_the_disk_holds_is_proven_and_not_what_memory_still_has_of_it(
-    #[case] filesystem: Filesystem,
-) {
-    let Some(binaries) = require_usual() else {
+#[case(FaultyDiskFormat::Ext4)]
+#[case(FaultyDiskFormat::Xfs)]
+#[case(FaultyDiskFormat::Btrfs)]
+fn verification_reads_the_disk_instead_of_the_page_cache(#[case] filesystem: FaultyDiskFormat) {
+    let Some(binaries) = require_default() else {
         return;
     };
     let Some(disk) = FaultyDisk::mount(filesystem, 400) else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     fill_with_noise(&server, 24);
     let repository = disk.path().join("backups");
     std::fs::create_dir(&repository).unwrap();
@@ -300,20 +296,20 @@ fn what_the_disk_holds_is_proven_and_not_what_memory_still_has_of_it(
 }
 
 #[test]
-fn a_disk_that_hangs_in_mid_stream_holds_neither_etcd_nor_health_nor_the_way_out() {
-    let Some(binaries) = require_usual() else {
+fn hung_disk_does_not_block_etcd_health_checks_or_shutdown() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let Some(disk) = FaultyDisk::mount(Filesystem::Ext4, 900) else {
+    let Some(disk) = FaultyDisk::mount(FaultyDiskFormat::Ext4, 900) else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     // The run discards the rest of the stream before it reports the disk.
     fill_with_noise(&server, 96);
     let idle = open_reads(&server);
     let repository = disk.path().join("backups");
     let logs = TempDir::new().unwrap();
-    let mut agent = Agent::start_logging_in(
+    let mut agent = BackupServerProcess::start_logging_in(
         &server,
         &repository,
         logs.path(),
@@ -362,16 +358,16 @@ fn a_disk_that_hangs_in_mid_stream_holds_neither_etcd_nor_health_nor_the_way_out
 }
 
 #[rstest]
-#[case(Filesystem::Ext4)]
-#[case(Filesystem::Xfs)]
-fn a_backup_that_was_published_is_whole_after_the_power_fails(#[case] filesystem: Filesystem) {
-    let Some(binaries) = require_usual() else {
+#[case(FaultyDiskFormat::Ext4)]
+#[case(FaultyDiskFormat::Xfs)]
+fn published_backup_survives_power_loss(#[case] filesystem: FaultyDiskFormat) {
+    let Some(binaries) = require_default() else {
         return;
     };
     let Some(disk) = FaultyDisk::mount(filesystem, 400) else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     fill_with_noise(&server, 24);
     let repository = disk.path().join("backups");
     let output = backup_once(&server, &repository, &[]);
@@ -385,14 +381,14 @@ fn a_backup_that_was_published_is_whole_after_the_power_fails(#[case] filesystem
 }
 
 #[test]
-fn what_can_not_be_removed_and_what_is_no_lock_are_reported_and_do_not_stop_backups() {
-    let Some(binaries) = require_usual() else {
+fn unremovable_leftovers_and_invalid_lock_do_not_stop_backups() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let Some(disk) = FaultyDisk::mount(Filesystem::Ext4, 100) else {
+    let Some(disk) = FaultyDisk::mount(FaultyDiskFormat::Ext4, 100) else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     let repository = disk.path().join("backups");
     let stuck = repository.join(".partial-2020-01-01_000000");
     std::fs::create_dir_all(&stuck).unwrap();
@@ -403,7 +399,7 @@ fn what_can_not_be_removed_and_what_is_no_lock_are_reported_and_do_not_stop_back
         .status();
     assert!(fifo.unwrap().success());
     let logs = TempDir::new().unwrap();
-    let mut agent = Agent::start_logging_in(
+    let mut agent = BackupServerProcess::start_logging_in(
         &server,
         &repository,
         logs.path(),
@@ -416,8 +412,8 @@ fn what_can_not_be_removed_and_what_is_no_lock_are_reported_and_do_not_stop_back
 }
 
 #[test]
-fn a_disk_that_is_full_to_the_last_byte_gets_room_by_the_oldest_backup() {
-    let Some((server, disk, repository)) = full_repository(Filesystem::Ext4, 4) else {
+fn completely_full_disk_is_freed_by_removing_oldest_backups() {
+    let Some((server, disk, repository)) = full_repository(FaultyDiskFormat::Ext4, 4) else {
         return;
     };
     let mut number = 0;

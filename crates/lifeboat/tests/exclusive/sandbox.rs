@@ -1,11 +1,11 @@
 //! Tests that the backup server's sandbox denies operations attempted from inside its process.
 
-use crate::support::node::{Agent, names, text, wait_until};
+use crate::support::node::{BackupServerProcess, names, text, wait_until};
 use std::path::Path;
 use std::process::Command;
 use tempfile::TempDir;
-use test_support::etcd_binaries::require_usual;
-use test_support::etcd_server::Server;
+use test_support::etcd_binaries::require_default;
+use test_support::etcd_server::TestEtcd;
 
 /// A preloaded library that simulates injected code: on SIGUSR1 it attempts forbidden operations.
 const INTRUDER: &str = r#"
@@ -53,7 +53,7 @@ __attribute__((constructor)) static void begin(void) {
 "#;
 
 /// Runs [`INTRUDER`] in a server whose command `change` has modified, and returns its results.
-fn tried(dir: &Path, server: &Server, change: impl Fn(&mut Command)) -> String {
+fn run_intruder(dir: &Path, server: &TestEtcd, change: impl Fn(&mut Command)) -> String {
     let source = dir.join("intruder.c");
     let library = dir.join("intruder.so");
     std::fs::write(&source, INTRUDER).unwrap();
@@ -71,7 +71,7 @@ fn tried(dir: &Path, server: &Server, change: impl Fn(&mut Command)) -> String {
             .env("INTRUDER_FILE", &file);
         change(command);
     };
-    let mut agent = Agent::start_as(
+    let mut agent = BackupServerProcess::start_as(
         change,
         server,
         &repository,
@@ -94,13 +94,13 @@ fn tried(dir: &Path, server: &Server, change: impl Fn(&mut Command)) -> String {
 }
 
 #[test]
-fn a_backup_server_opens_no_file_by_its_number_and_starts_no_program() {
-    let Some(binaries) = require_usual() else {
+fn sandbox_denies_dangerous_system_calls() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     let dir = TempDir::new().unwrap();
-    let tried = tried(dir.path(), &server, |_| {});
+    let tried = run_intruder(dir.path(), &server, |_| {});
     for call in [
         "open_by_handle_at",
         "mount",
@@ -118,12 +118,12 @@ fn a_backup_server_opens_no_file_by_its_number_and_starts_no_program() {
 
 #[test]
 fn in_a_pod_nothing_but_the_backups_is_written_to() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     let dir = TempDir::new().unwrap();
-    let tried = tried(dir.path(), &server, |command| {
+    let tried = run_intruder(dir.path(), &server, |command| {
         command.env("KUBERNETES_SERVICE_HOST", "192.0.2.1");
     });
     if tried.contains("write done\n") {

@@ -1,6 +1,6 @@
 //! Tests that the shipped unit passes `systemd-analyze` and that a backup server works under it.
 
-use crate::support::node::{Agent, command, names, text, told, wait_until};
+use crate::support::node::{BackupServerProcess, command, names, text, told, wait_until};
 use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -8,16 +8,16 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
-use test_support::etcd_binaries::require_usual;
-use test_support::etcd_server::Server;
-use test_support::node_trees::Kind;
+use test_support::etcd_binaries::require_default;
+use test_support::etcd_server::TestEtcd;
+use test_support::node_trees::NodeTreeKind;
 use test_support::node_trees::owners::ETCD;
 use test_support::pki::Pki;
 use test_support::private_network::PrivateNetwork;
-use test_support::requirement::{patience, skip};
+use test_support::requirement::{scaled_timeout, skip};
 use test_support::systemd_machine::SystemdMachine;
 
-const SECURITY_AT_MOST: &str = "--threshold=20";
+const MAX_EXPOSURE_FLAG: &str = "--threshold=20";
 
 fn unit() -> String {
     let path =
@@ -74,7 +74,7 @@ fn systemd_rates_the_unit_as_hardened() {
         return;
     };
     let output = Command::new("systemd-analyze")
-        .args(["security", "--offline=true", SECURITY_AT_MOST, text(&path)])
+        .args(["security", "--offline=true", MAX_EXPOSURE_FLAG, text(&path)])
         .output()
         .unwrap();
     assert!(output.status.success(), "{}", told(&output));
@@ -107,7 +107,7 @@ fn system_calls(filter: &str) -> BTreeSet<String> {
 
 #[test]
 fn a_server_makes_no_system_call_that_the_unit_forbids() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
     let dir = TempDir::new().unwrap();
@@ -129,7 +129,7 @@ fn a_server_makes_no_system_call_that_the_unit_forbids() {
     }
     assert!(allowed.len() > 100, "{allowed:?}");
 
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     let trace = dir.path().join("trace");
     let traced = |command: &mut Command| {
         let mut strace = Command::new("strace");
@@ -141,7 +141,7 @@ fn a_server_makes_no_system_call_that_the_unit_forbids() {
     };
     let repository = dir.path().join("backups");
     let flags = ["--schedule", "@every 1s"];
-    let mut agent = Agent::start_as(traced, &server, &repository, dir.path(), &flags);
+    let mut agent = BackupServerProcess::start_as(traced, &server, &repository, dir.path(), &flags);
     agent.wait_for("removed ");
     assert_eq!(agent.get("/metrics").0, 200);
     // The server is strace's child.
@@ -170,11 +170,11 @@ fn a_server_makes_no_system_call_that_the_unit_forbids() {
 }
 
 #[test]
-fn a_server_reads_certificates_of_other_users_with_the_one_capability_it_has() {
-    let Some(server) = Server::usual_with_tls() else {
+fn unit_capability_suffices_to_read_other_users_certificates() {
+    let Some(server) = TestEtcd::start_default_with_tls() else {
         return;
     };
-    Kind::Kubespray.lay_out(server.dir(), &server.endpoint, server.pki.as_ref().unwrap());
+    NodeTreeKind::Kubespray.lay_out(server.dir(), &server.endpoint, server.pki.as_ref().unwrap());
     let certificates = server.dir().join("etc/ssl/etcd/ssl");
     let output = Command::new("chown")
         .args(["-R", "997:997", text(&certificates)])
@@ -233,8 +233,8 @@ exec setpriv --reuid=etcd --regid=0 --clear-groups /programs/etcd --name=control
 ";
 
 #[test]
-fn on_a_controller_of_k0s_the_unit_makes_proven_backups_from_its_first_start() {
-    let Some(binaries) = require_usual() else {
+fn unit_takes_verified_backups_on_a_k0s_controller() {
+    let Some(binaries) = require_default() else {
         return;
     };
     let Some(network) = PrivateNetwork::create().map(Arc::new) else {
@@ -253,7 +253,7 @@ fn on_a_controller_of_k0s_the_unit_makes_proven_backups_from_its_first_start() {
     };
     let pki = TempDir::new().unwrap();
     let pki = Pki::create(pki.path());
-    Kind::K0s.lay_out(&machine.root(), "https://127.0.0.1:2379", &pki);
+    NodeTreeKind::K0s.lay_out(&machine.root(), "https://127.0.0.1:2379", &pki);
     let users = std::fs::read_to_string("/etc/passwd").unwrap();
     let users = format!("{users}etcd:x:{ETCD}:{ETCD}::/var/lib/k0s/etcd:/usr/sbin/nologin\n");
     machine.write("/etc/passwd", users.as_bytes());
@@ -277,14 +277,14 @@ fn on_a_controller_of_k0s_the_unit_makes_proven_backups_from_its_first_start() {
             log.as_bytes(),
         );
     }
-    machine.switch_on();
+    machine.power_on();
     let run = |script: &str| {
         let output = machine.run(script);
         (output.status.success(), told(&output))
     };
     let (started, problem) = run("systemctl start k0scontroller etcd-lifeboat");
     assert!(started, "{problem}");
-    let deadline = Instant::now() + patience(Duration::from_secs(60));
+    let deadline = Instant::now() + scaled_timeout(Duration::from_secs(60));
     let listed = loop {
         let (listed, text) = run("etcd-lifeboat list --output json");
         if listed && text.contains("\"backup\"") {

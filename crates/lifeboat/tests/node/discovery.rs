@@ -12,12 +12,12 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 use std::process::Command;
 use tempfile::TempDir;
-use test_support::etcd_binaries::require_usual;
-use test_support::etcd_server::{Options, Server};
-use test_support::node_trees::Kind;
+use test_support::etcd_binaries::require_default;
+use test_support::etcd_server::{TestEtcd, TestEtcdOptions};
+use test_support::node_trees::NodeTreeKind;
 
 /// The expected discovery result for a platform.
-struct Expected {
+struct ExpectedDiscovery {
     platform: &'static str,
     /// The last of the files that identify the platform.
     found_in: &'static str,
@@ -35,13 +35,13 @@ struct Expected {
 const LOCALHOST: &str = "https://localhost:2379";
 const LOOPBACK: &str = "https://127.0.0.1:2379";
 
-fn expected(kind: Kind) -> Expected {
+fn expected(kind: NodeTreeKind) -> ExpectedDiscovery {
     match kind {
-        Kind::OpenShift | Kind::OpenShiftSingleNode => Expected {
+        NodeTreeKind::OpenShift | NodeTreeKind::OpenShiftSingleNode => ExpectedDiscovery {
             platform: "openshift",
             found_in: "/etc/kubernetes/manifests/etcd-pod.yaml",
             endpoint: LOCALHOST,
-            cacert: if kind == Kind::OpenShift {
+            cacert: if kind == NodeTreeKind::OpenShift {
                 "/etc/kubernetes/static-pod-resources/etcd-certs/configmaps/etcd-all-bundles/server-ca-bundle.crt"
             } else {
                 "/etc/kubernetes/static-pod-resources/etcd-certs/configmaps/etcd-serving-ca/ca-bundle.crt"
@@ -68,7 +68,7 @@ fn expected(kind: Kind) -> Expected {
                 "/etc/kubernetes/static-pod-resources/etcd-certs/secrets/etcd-all-certs/etcd-peer-master-0.key",
             ],
         },
-        Kind::MicroShift => Expected {
+        NodeTreeKind::MicroShift => ExpectedDiscovery {
             platform: "microshift",
             found_in: "/var/lib/microshift/etcd",
             endpoint: LOCALHOST,
@@ -87,7 +87,7 @@ fn expected(kind: Kind) -> Expected {
                 "/var/lib/microshift/certs/etcd-signer/apiserver-etcd-client/client.key",
             ],
         },
-        Kind::Kubeadm => Expected {
+        NodeTreeKind::Kubeadm => ExpectedDiscovery {
             platform: "kubeadm",
             found_in: "/etc/kubernetes/manifests/etcd.yaml",
             endpoint: LOOPBACK,
@@ -105,7 +105,7 @@ fn expected(kind: Kind) -> Expected {
             left_out: &["var/lib/etcd", "var/lib/kubelet/pods"],
             needed: &["/etc/kubernetes/pki/etcd/ca.crt"],
         },
-        Kind::KubesprayKubeadm => Expected {
+        NodeTreeKind::KubesprayKubeadm => ExpectedDiscovery {
             cacert: "/etc/kubernetes/ssl/etcd/ca.crt",
             cert: "/etc/kubernetes/ssl/apiserver-etcd-client.crt",
             archived: &[
@@ -118,9 +118,9 @@ fn expected(kind: Kind) -> Expected {
                 "var/lib/kubelet/config.yaml",
             ],
             needed: &["/etc/kubernetes/ssl/etcd/ca.crt"],
-            ..expected(Kind::Kubeadm)
+            ..expected(NodeTreeKind::Kubeadm)
         },
-        Kind::K3s => Expected {
+        NodeTreeKind::K3s => ExpectedDiscovery {
             platform: "k3s",
             found_in: "/var/lib/rancher/k3s/server/db/etcd/config",
             endpoint: LOOPBACK,
@@ -140,7 +140,7 @@ fn expected(kind: Kind) -> Expected {
             left_out: &["var/lib/rancher/k3s/server/db/etcd/member"],
             needed: &["/var/lib/rancher/k3s/server/tls/etcd/server-ca.crt"],
         },
-        Kind::Rke2 => Expected {
+        NodeTreeKind::Rke2 => ExpectedDiscovery {
             platform: "rke2",
             found_in: "/data/rke2/server/db/etcd/config",
             endpoint: LOOPBACK,
@@ -156,7 +156,7 @@ fn expected(kind: Kind) -> Expected {
             left_out: &["data/rke2/server/db/etcd/member"],
             needed: &["/data/rke2/server/tls/etcd/server-ca.crt"],
         },
-        Kind::Kubespray => Expected {
+        NodeTreeKind::Kubespray => ExpectedDiscovery {
             platform: "kubespray",
             found_in: "/etc/etcd.env",
             endpoint: LOOPBACK,
@@ -172,7 +172,7 @@ fn expected(kind: Kind) -> Expected {
             left_out: &["usr"],
             needed: &["/etc/ssl/etcd/ssl/ca.pem"],
         },
-        Kind::Debian => Expected {
+        NodeTreeKind::Debian => ExpectedDiscovery {
             platform: "systemd",
             found_in: "/etc/default/etcd",
             endpoint: LOOPBACK,
@@ -182,7 +182,7 @@ fn expected(kind: Kind) -> Expected {
             left_out: &["usr", "var"],
             needed: &["/etc/etcd/tls/ca.crt", "/etc/etcd/tls/server.key"],
         },
-        Kind::OwnUnit => Expected {
+        NodeTreeKind::OwnUnit => ExpectedDiscovery {
             platform: "systemd",
             found_in: "/etc/systemd/system/etcd.service.d/10-ours.conf",
             endpoint: LOOPBACK,
@@ -196,20 +196,20 @@ fn expected(kind: Kind) -> Expected {
             left_out: &["srv"],
             needed: &["/opt/etcd/ca.crt"],
         },
-        Kind::OpenShiftWithFencing => Expected {
+        NodeTreeKind::OpenShiftWithFencing => ExpectedDiscovery {
             needed: &["/var/lib/etcd/config.yaml"],
-            ..expected(Kind::OpenShift)
+            ..expected(NodeTreeKind::OpenShift)
         },
-        Kind::Rke2Hardened => Expected {
+        NodeTreeKind::Rke2Hardened => ExpectedDiscovery {
             found_in: "/var/lib/rancher/rke2/server/db/etcd/config",
             cacert: "/var/lib/rancher/rke2/server/tls/etcd/server-ca.crt",
             cert: "/var/lib/rancher/rke2/server/tls/etcd/client.crt",
             archived: &["var/lib/rancher/rke2/server/token"],
             left_out: &["var/lib/rancher/rke2/server/db/etcd/member"],
             needed: &["/var/lib/rancher/rke2/server/tls/etcd/server-ca.crt"],
-            ..expected(Kind::Rke2)
+            ..expected(NodeTreeKind::Rke2)
         },
-        Kind::K0s => Expected {
+        NodeTreeKind::K0s => ExpectedDiscovery {
             platform: "k0s",
             found_in: "/var/lib/k0s/etcd",
             endpoint: LOOPBACK,
@@ -222,33 +222,33 @@ fn expected(kind: Kind) -> Expected {
             left_out: &["var/lib/k0s/etcd"],
             needed: &["/var/lib/k0s/pki/etcd/ca.crt"],
         },
-        Kind::Kops
-        | Kind::KopsContainerOs
-        | Kind::Talos
-        | Kind::Rke2WithoutEtcd
-        | Kind::K3sWithSqlite
-        | Kind::KubesprayWithoutEtcd => unreachable!("not found in this way"),
+        NodeTreeKind::Kops
+        | NodeTreeKind::KopsContainerOs
+        | NodeTreeKind::Talos
+        | NodeTreeKind::Rke2WithoutEtcd
+        | NodeTreeKind::K3sWithSqlite
+        | NodeTreeKind::KubesprayWithoutEtcd => unreachable!("not found in this way"),
     }
 }
 
 #[rstest]
-fn etcd_is_found_without_a_flag_backed_up_and_the_nodes_files_come_back_as_they_were(
+fn etcd_is_discovered_and_node_files_are_archived(
     #[values(
-        Kind::OpenShift,
-        Kind::OpenShiftSingleNode,
-        Kind::MicroShift,
-        Kind::Kubeadm,
-        Kind::KubesprayKubeadm,
-        Kind::K3s,
-        Kind::Rke2,
-        Kind::Kubespray,
-        Kind::Debian,
-        Kind::OwnUnit,
-        Kind::OpenShiftWithFencing,
-        Kind::Rke2Hardened,
-        Kind::K0s
+        NodeTreeKind::OpenShift,
+        NodeTreeKind::OpenShiftSingleNode,
+        NodeTreeKind::MicroShift,
+        NodeTreeKind::Kubeadm,
+        NodeTreeKind::KubesprayKubeadm,
+        NodeTreeKind::K3s,
+        NodeTreeKind::Rke2,
+        NodeTreeKind::Kubespray,
+        NodeTreeKind::Debian,
+        NodeTreeKind::OwnUnit,
+        NodeTreeKind::OpenShiftWithFencing,
+        NodeTreeKind::Rke2Hardened,
+        NodeTreeKind::K0s
     )]
-    kind: Kind,
+    kind: NodeTreeKind,
 ) {
     let Some(node) = Node::start(kind) else {
         return;
@@ -282,7 +282,11 @@ fn etcd_is_found_without_a_flag_backed_up_and_the_nodes_files_come_back_as_they_
     assert_eq!(record["archive_missing"], Value::Null, "{record:#}");
     let encrypts = !matches!(
         kind,
-        Kind::MicroShift | Kind::Kubespray | Kind::Debian | Kind::OwnUnit | Kind::K0s
+        NodeTreeKind::MicroShift
+            | NodeTreeKind::Kubespray
+            | NodeTreeKind::Debian
+            | NodeTreeKind::OwnUnit
+            | NodeTreeKind::K0s
     );
     let encryption = serde_json::json!([{
         "resources": ["secrets"],
@@ -375,18 +379,18 @@ fn assert_same(back: &Path, node: &Path) {
 
 #[test]
 fn an_etcd_without_kubernetes_is_found_where_it_listens_by_default() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
     let Some(network) = own_network() else {
         return;
     };
-    let options = Options {
+    let options = TestEtcdOptions {
         network: Some(network.clone()),
-        ..Options::default()
+        ..TestEtcdOptions::default()
     };
     let node = Node {
-        server: Server::start_with(&binaries, &options),
+        server: TestEtcd::start_with(&binaries, &options),
         network,
     };
     let repository = node.root().join("backups");
@@ -402,20 +406,20 @@ fn an_etcd_without_kubernetes_is_found_where_it_listens_by_default() {
 }
 
 #[rstest]
-fn a_half_broken_node_is_told_by_the_piece_that_is_missing(
+fn discovery_error_names_the_missing_file(
     #[values(
-        Kind::OpenShift,
-        Kind::MicroShift,
-        Kind::Kubeadm,
-        Kind::K3s,
-        Kind::Rke2,
-        Kind::Kubespray,
-        Kind::Debian,
-        Kind::OwnUnit,
-        Kind::OpenShiftWithFencing,
-        Kind::K0s
+        NodeTreeKind::OpenShift,
+        NodeTreeKind::MicroShift,
+        NodeTreeKind::Kubeadm,
+        NodeTreeKind::K3s,
+        NodeTreeKind::Rke2,
+        NodeTreeKind::Kubespray,
+        NodeTreeKind::Debian,
+        NodeTreeKind::OwnUnit,
+        NodeTreeKind::OpenShiftWithFencing,
+        NodeTreeKind::K0s
     )]
-    kind: Kind,
+    kind: NodeTreeKind,
 ) {
     let dir = TempDir::new().unwrap();
     let pki = test_support::pki::Pki::create(dir.path());
@@ -445,8 +449,8 @@ fn a_half_broken_node_is_told_by_the_piece_that_is_missing(
 }
 
 #[test]
-fn what_the_archive_missing_of_a_half_broken_node_is_told_by_the_backup() {
-    let Some(node) = Node::start(Kind::OpenShift) else {
+fn backup_reports_components_missing_from_the_archive() {
+    let Some(node) = Node::start(NodeTreeKind::OpenShift) else {
         return;
     };
     let resources = node.path("/etc/kubernetes/static-pod-resources");
@@ -472,8 +476,8 @@ fn what_the_archive_missing_of_a_half_broken_node_is_told_by_the_backup() {
 }
 
 #[test]
-fn files_of_the_api_server_that_are_not_there_are_missing_from_the_archive_and_named() {
-    let Some(node) = Node::start(Kind::KubesprayKubeadm) else {
+fn missing_api_server_files_are_reported() {
+    let Some(node) = Node::start(NodeTreeKind::KubesprayKubeadm) else {
         return;
     };
     for path in [
@@ -515,7 +519,7 @@ fn files_of_the_api_server_that_are_not_there_are_missing_from_the_archive_and_n
 
 #[test]
 fn links_to_files_of_the_api_server_lead_to_the_nodes_own_files() {
-    let Some(node) = Node::start(Kind::KubesprayKubeadm) else {
+    let Some(node) = Node::start(NodeTreeKind::KubesprayKubeadm) else {
         return;
     };
     // Move a configuration directory to another disk with an absolute symlink.
@@ -548,8 +552,8 @@ fn links_to_files_of_the_api_server_lead_to_the_nodes_own_files() {
 }
 
 #[test]
-fn openshift_closes_the_directory_of_the_backups_at_each_start_of_etcd_and_they_go_on() {
-    let Some(node) = Node::start(Kind::OpenShift) else {
+fn backups_continue_after_openshift_resets_the_directory_mode() {
+    let Some(node) = Node::start(NodeTreeKind::OpenShift) else {
         return;
     };
     let repository = node.path("/var/lib/etcd-auto-backup");
@@ -562,7 +566,7 @@ fn openshift_closes_the_directory_of_the_backups_at_each_start_of_etcd_and_they_
     let place = ["--backup-path", text(&repository)];
     let mode = || std::fs::metadata(&repository).unwrap().mode() & 0o7777;
     backup();
-    Kind::OpenShift.start_etcd(node.root());
+    NodeTreeKind::OpenShift.apply_startup_permissions(node.root());
     assert_eq!(mode(), 0o600);
     backup();
     assert_eq!(mode(), 0o700);
@@ -578,7 +582,7 @@ fn openshift_closes_the_directory_of_the_backups_at_each_start_of_etcd_and_they_
 
 #[test]
 fn links_of_a_node_lead_to_the_nodes_own_files_below_its_root() {
-    let Some(node) = Node::start(Kind::K3s) else {
+    let Some(node) = Node::start(NodeTreeKind::K3s) else {
         return;
     };
     // Move data to another disk with an absolute symlink.

@@ -5,11 +5,11 @@ use serde_json::{Value, json};
 use std::path::Path;
 use std::process::Command;
 use tempfile::TempDir;
-use test_support::etcd_binaries::{Version, require, require_usual};
-use test_support::etcd_server::{Prepared, Server};
+use test_support::etcd_binaries::{EtcdMinorVersion, require, require_default};
+use test_support::etcd_server::{PreparedMember, TestEtcd};
 
 /// Stores a single Node and, unless `kubeadm` is empty, kubeadm's ConfigMap.
-fn store_cluster(server: &Server, kubelet: &str, kubeadm: &str) {
+fn store_cluster(server: &TestEtcd, kubelet: &str, kubeadm: &str) {
     let client = server.client();
     let put = |key: &str, object: Value| {
         client.put(
@@ -53,14 +53,19 @@ fn checks(answer: &Value) -> Vec<&str> {
 }
 
 #[test]
-fn a_removed_member_that_an_old_restore_has_left_is_found_before_etcd_takes_it_back() {
-    let versions = [Version(3, 4), Version(3, 5), Version(3, 6)].map(require);
+fn stale_member_from_an_old_restore_is_found_before_the_upgrade() {
+    let versions = [
+        EtcdMinorVersion(3, 4),
+        EtcdMinorVersion(3, 5),
+        EtcdMinorVersion(3, 6),
+    ]
+    .map(require);
     let [Some(binaries), Some(next), Some(last)] = versions else {
         return;
     };
     let dir = TempDir::new().unwrap();
     let backups = dir.path().join("backups");
-    let first = Server::start(&binaries);
+    let first = TestEtcd::start(&binaries);
     store_cluster(&first, "v1.33.2", "kubernetesVersion: v1.33.2");
     assert!(backup_once(&first, &backups, &[]).status.success());
     let here = ["--backup-path", text(&backups)];
@@ -69,7 +74,7 @@ fn a_removed_member_that_an_old_restore_has_left_is_found_before_etcd_takes_it_b
 
     // Restore with `etcdctl` 3.4, which leaves the old member in the database.
     let snapshot = first.snapshot("before.db", &[]);
-    let restored = Prepared::new(&binaries);
+    let restored = PreparedMember::new(&binaries);
     let output = Command::new(&binaries.etcdctl)
         .env("ETCDCTL_API", "3")
         .args(["snapshot", "restore", text(&snapshot), "--data-dir"])
@@ -78,7 +83,7 @@ fn a_removed_member_that_an_old_restore_has_left_is_found_before_etcd_takes_it_b
         .output()
         .unwrap();
     assert!(output.status.success(), "{}", told(&output));
-    let mut restored = Prepared::start(vec![restored]).remove(0);
+    let mut restored = PreparedMember::start(vec![restored]).remove(0);
     let backups = dir.path().join("restored");
     assert!(backup_once(&restored, &backups, &[]).status.success());
     let (answer, code) = check(&["--backup-path", text(&backups)]);
@@ -104,19 +109,19 @@ fn a_removed_member_that_an_old_restore_has_left_is_found_before_etcd_takes_it_b
 
     // The upgrade behaves as predicted. Newer releases of etcd 3.5 repair the member list.
     restored.stop();
-    restored.start_again(&next);
+    restored.restart(&next);
     let backups = dir.path().join("next");
     assert!(backup_once(&restored, &backups, &[]).status.success());
     let (answer, _) = check(&["--backup-path", text(&backups)]);
     let foretold = checks(&answer).len();
     restored.stop();
-    restored.start_again(&last);
+    restored.restart(&last);
     let listed = restored.etcdctl_ok(&["member", "list"]);
     assert_eq!(listed.lines().count(), 1 + foretold, "{listed}");
 }
 
 /// Takes a backup that includes a k3s server token. Returns the repository's path.
-fn back_up(server: &Server, dir: &Path, token: &str) -> String {
+fn back_up(server: &TestEtcd, dir: &Path, token: &str) -> String {
     let config = dir.join("k3s");
     std::fs::create_dir_all(config.join("server")).unwrap();
     std::fs::write(config.join("server/token"), token).unwrap();
@@ -127,11 +132,11 @@ fn back_up(server: &Server, dir: &Path, token: &str) -> String {
 }
 
 #[test]
-fn a_token_that_does_not_fit_the_backup_is_found_while_the_right_one_can_be_looked_for() {
-    let Some(binaries) = require_usual() else {
+fn mismatched_bootstrap_token_is_reported() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     store_cluster(&server, "v1.35.2+k3s1", "");
     // `printf secret | sha256sum`
     server
@@ -158,15 +163,15 @@ fn a_token_that_does_not_fit_the_backup_is_found_while_the_right_one_can_be_look
 }
 
 #[test]
-fn data_in_the_old_api_of_etcd_is_named_before_etcd_refuses_to_start_with_it() {
-    let versions = [Version(3, 5), Version(3, 6)].map(require);
+fn v2_data_is_reported_before_etcd_refuses_to_start() {
+    let versions = [EtcdMinorVersion(3, 5), EtcdMinorVersion(3, 6)].map(require);
     let [Some(binaries), Some(next)] = versions else {
         return;
     };
-    let mut prepared = Prepared::new(&binaries);
+    let mut prepared = PreparedMember::new(&binaries);
     prepared.flag("--enable-v2");
     prepared.flag("--snapshot-count=5");
-    let mut server = Prepared::start(vec![prepared]).remove(0);
+    let mut server = PreparedMember::start(vec![prepared]).remove(0);
     store_cluster(&server, "v1.33.2", "kubernetesVersion: v1.33.2");
     let dir = TempDir::new().unwrap();
     let found = |name: &str| {

@@ -7,7 +7,9 @@ use crate::support::kubeadm::steps::{
     request, restarts, run_with_wrong_clock, settled_operator_restarts, squeeze_container,
     stop_static_pod, wait_for_a_run, wait_for_pressure,
 };
-use crate::support::kubeadm::{IMAGE, NAMESPACE, Nodes, OTHER_IMAGE, REPOSITORY, wait_until};
+use crate::support::kubeadm::{
+    IMAGE, KubeadmFixture, NAMESPACE, OTHER_IMAGE, REPOSITORY, wait_until,
+};
 use crate::support::node::{lifeboat, text, told};
 use crate::support::{kubeadm, node};
 use serde_json::Value;
@@ -16,17 +18,17 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 use test_support::kubernetes::binaries::VERSIONS;
-use test_support::kubernetes::faults::Fault;
-use test_support::real_nodes::kit::ETCD_OF_NODES;
+use test_support::kubernetes::faults::ClusterFault;
+use test_support::real_nodes::kit::NODE_ETCD_VERSION;
 use test_support::real_nodes::{
-    Filesystem, Kit, KubeadmCluster, Options, PREFIX_OF_FOLDERS, cgroups,
+    CLUSTER_DIR_PREFIX, KubeadmCluster, KubeadmOptions, NodeFilesystem, NodeKit, cgroups,
 };
 use test_support::requirement::skip;
 
 #[test]
 #[ignore = "takes some minutes"]
-fn three_nodes_keep_proven_backups_from_day_one_through_changes_and_faults() {
-    let Some(mut nodes) = Nodes::start(3, Filesystem::Ext4) else {
+fn three_nodes_keep_verified_backups_through_changes_and_faults() {
+    let Some(mut nodes) = KubeadmFixture::start(3, NodeFilesystem::Ext4) else {
         return;
     };
     let all = ["node1", "node2", "node3"];
@@ -118,7 +120,8 @@ fn three_nodes_keep_proven_backups_from_day_one_through_changes_and_faults() {
     // etcd-lifeboat runs as PID 1 in its container and must exit on SIGTERM.
     for name in ["operator", "etcd-backup-server"] {
         let mut places = nodes.cluster.nodes().iter();
-        let found = places.find_map(|node| Some((node, node.containers_of(name).ok()?.pop()?)));
+        let found =
+            places.find_map(|node| Some((node, node.running_containers(name).ok()?.pop()?)));
         let (node, asked) = found.unwrap();
         node.run_ok(&["kill", "-TERM", &asked.pid]).unwrap();
         let ended = wait_until(&format!("the end of {name}"), || {
@@ -137,7 +140,7 @@ fn three_nodes_keep_proven_backups_from_day_one_through_changes_and_faults() {
     nodes.step("asked to end, operator and server ended by themselves");
 
     // A member that is down is reported, and the other nodes continue.
-    nodes.fault(Fault::Stop, "etcd/node3");
+    nodes.fault(ClusterFault::Stop, "etcd/node3");
     // That node's API server also loses etcd, and other nodes may reach it until it is excluded.
     let message = wait_until("that only this node is named", || {
         let message = nodes.wait_until_stale("node3", "");
@@ -146,17 +149,17 @@ fn three_nodes_keep_proven_backups_from_day_one_through_changes_and_faults() {
     nodes.step(&message);
     assert_eq!(nodes.lifeboat(&["status"]).status.code(), Some(1));
     nodes.wait_for_newer_backup("node1");
-    nodes.fault(Fault::Start, "etcd/node3");
+    nodes.fault(ClusterFault::Start, "etcd/node3");
     nodes.wait_until_well(3);
     nodes.step("it is back");
 
     // A node that dies, and comes back with its disk.
     let before = nodes.kept("node3");
-    nodes.fault(Fault::Stop, "node/node3");
+    nodes.fault(ClusterFault::Stop, "node/node3");
     let message = nodes.wait_until_stale("node3", "the node is not ready");
     nodes.step(&message);
     nodes.wait_for_newer_backup("node2");
-    nodes.fault(Fault::Start, "node/node3");
+    nodes.fault(ClusterFault::Start, "node/node3");
     nodes.wait_until_well(3);
     nodes.step("the node is back, with new backups");
     assert!(!before.is_empty());
@@ -229,8 +232,8 @@ fn three_nodes_keep_proven_backups_from_day_one_through_changes_and_faults() {
 
 #[test]
 #[ignore = "takes some minutes"]
-fn a_node_goes_on_with_its_backups_after_what_happens_to_its_services() {
-    let Some(mut nodes) = Nodes::start(1, Filesystem::Ext4) else {
+fn backups_continue_after_node_service_faults() {
+    let Some(mut nodes) = KubeadmFixture::start(1, NodeFilesystem::Ext4) else {
         return;
     };
     let chart = concat!(
@@ -254,7 +257,7 @@ fn a_node_goes_on_with_its_backups_after_what_happens_to_its_services() {
     // Kill etcd while it streams a snapshot.
     for _ in 0..2 {
         wait_for_a_run(&nodes, "node1");
-        nodes.fault(Fault::Restart, "etcd/node1");
+        nodes.fault(ClusterFault::Restart, "etcd/node1");
         nodes.wait_for_newer_backup("node1");
     }
     newest_is_proven(&nodes, "node1");
@@ -262,10 +265,10 @@ fn a_node_goes_on_with_its_backups_after_what_happens_to_its_services() {
 
     for service in ["kubelet", "containerd"] {
         let before = restarts(&nodes, "node1");
-        nodes.fault(Fault::Stop, &format!("{service}/node1"));
+        nodes.fault(ClusterFault::Stop, &format!("{service}/node1"));
         nodes.wait_for_newer_backup("node1");
         nodes.wait_for_newer_backup("node1");
-        nodes.fault(Fault::Start, &format!("{service}/node1"));
+        nodes.fault(ClusterFault::Start, &format!("{service}/node1"));
         wait_until("the same container", || {
             (restarts(&nodes, "node1") == before).then_some(())
         });
@@ -279,7 +282,7 @@ fn a_node_goes_on_with_its_backups_after_what_happens_to_its_services() {
     assert_ne!(node.run_ok(&["cat", certificate]).unwrap(), old);
     for part in ["etcd", "kube-apiserver"] {
         stop_static_pod(&mut nodes, part, "node1");
-        nodes.fault(Fault::Start, &format!("{part}/node1"));
+        nodes.fault(ClusterFault::Start, &format!("{part}/node1"));
     }
     nodes.wait_for_newer_backup("node1");
     nodes.cluster.wait_until_ready().unwrap();
@@ -293,7 +296,7 @@ fn a_node_goes_on_with_its_backups_after_what_happens_to_its_services() {
     for _ in 0..10 {
         nodes.wait_for_newer_backup("node1");
     }
-    nodes.fault(Fault::Start, "kube-apiserver/node1");
+    nodes.fault(ClusterFault::Start, "kube-apiserver/node1");
     nodes.cluster.wait_until_ready().unwrap();
     wait_until("what was made meanwhile", || {
         let reported = nodes.get(&["nodebackup", "node1"])?;
@@ -315,8 +318,8 @@ fn a_node_goes_on_with_its_backups_after_what_happens_to_its_services() {
 
     // Cut the power during a backup run.
     wait_for_a_run(&nodes, "node1");
-    nodes.fault(Fault::Stop, "node/node1");
-    nodes.fault(Fault::Start, "node/node1");
+    nodes.fault(ClusterFault::Stop, "node/node1");
+    nodes.fault(ClusterFault::Start, "node/node1");
     nodes.cluster.wait_until_ready().unwrap();
     nodes.wait_for_newer_backup("node1");
     nodes.wait_until_well(1);
@@ -339,7 +342,7 @@ fn kubeadm_upgrades_the_cluster_while_backups_go_on() {
     versions.sort();
     let kits: Vec<_> = versions
         .into_iter()
-        .filter_map(|version| Kit::find(version, ETCD_OF_NODES))
+        .filter_map(|version| NodeKit::find(version, NODE_ETCD_VERSION))
         .collect();
     let [first, others @ ..] = kits.as_slice() else {
         skip("no kit for nodes with kubelets: run `cargo xtask kubernetes --all`");
@@ -349,7 +352,7 @@ fn kubeadm_upgrades_the_cluster_while_backups_go_on() {
         skip("one version alone is here: run `cargo xtask kubernetes --all`");
         return;
     }
-    let Some(nodes) = Nodes::start_with(first.clone(), 1, Filesystem::Ext4) else {
+    let Some(nodes) = KubeadmFixture::start_with(first.clone(), 1, NodeFilesystem::Ext4) else {
         return;
     };
     nodes.install(&[]);
@@ -407,13 +410,13 @@ fn kubeadm_upgrades_the_cluster_while_backups_go_on() {
 #[test]
 #[ignore = "takes a quarter of an hour"]
 fn while_a_kubelet_is_away_for_ten_minutes_backups_go_on_and_are_known() {
-    let Some(mut nodes) = Nodes::start(2, Filesystem::Ext4) else {
+    let Some(mut nodes) = KubeadmFixture::start(2, NodeFilesystem::Ext4) else {
         return;
     };
     nodes.install(&[]);
     nodes.edit("@every 5s", "");
     nodes.wait_until_well(2);
-    nodes.fault(Fault::Stop, "kubelet/node2");
+    nodes.fault(ClusterFault::Stop, "kubelet/node2");
     wait_until("that Kubernetes gives the node up", || {
         let node = nodes.get(&["node", "node2"])?;
         let conditions = node["status"]["conditions"].as_array()?.clone();
@@ -434,7 +437,7 @@ fn while_a_kubelet_is_away_for_ten_minutes_backups_go_on_and_are_known() {
     nodes.wait_until_well(2);
     let pods = nodes.kubectl_ok(&["-n", NAMESPACE, "get", "pods", "-o", "wide"]);
     println!("{pods}");
-    nodes.fault(Fault::Start, "kubelet/node2");
+    nodes.fault(ClusterFault::Start, "kubelet/node2");
     nodes.wait_until_well(2);
     nodes.step("the kubelet is back");
     newest_is_proven(&nodes, "node2");
@@ -442,8 +445,8 @@ fn while_a_kubelet_is_away_for_ten_minutes_backups_go_on_and_are_known() {
 
 #[test]
 #[ignore = "takes some minutes"]
-fn a_node_that_runs_short_gives_up_others_before_its_backup_server() {
-    let Some(mut nodes) = Nodes::start(1, Filesystem::XfsWithReflinks) else {
+fn node_under_pressure_evicts_other_pods_before_the_backup_server() {
+    let Some(mut nodes) = KubeadmFixture::start(1, NodeFilesystem::XfsWithReflinks) else {
         return;
     };
     nodes.install(&[]);
@@ -459,7 +462,7 @@ fn a_node_that_runs_short_gives_up_others_before_its_backup_server() {
 
     // The kernel enforces the server's memory limit and would kill it before etcd.
     let score = |container: &str| -> i64 {
-        let pid = nodes.node("node1").processes_of(container).unwrap();
+        let pid = nodes.node("node1").container_pids(container).unwrap();
         let file = format!("/proc/{}/oom_score", pid[0]);
         let read = nodes.node("node1").run_ok(&["cat", &file]);
         read.unwrap().trim().parse().unwrap()
@@ -494,7 +497,7 @@ fn a_node_that_runs_short_gives_up_others_before_its_backup_server() {
     let same = nodes.server("node1").unwrap();
     assert_eq!(same["metadata"]["uid"], server["metadata"]["uid"]);
     assert_eq!(restarts(&nodes, "node1"), Some(0));
-    nodes.fault(Fault::Heal, "disk/node1");
+    nodes.fault(ClusterFault::Heal, "disk/node1");
     wait_for_pressure(&nodes, "node1", "False");
     nodes.wait_until_well(1);
     nodes.step("space again, and backups");
@@ -532,10 +535,10 @@ fn a_node_that_runs_short_gives_up_others_before_its_backup_server() {
 #[test]
 #[ignore = "no test, but what the next one kills"]
 fn holds_a_node_until_it_is_killed() {
-    let options = Options {
-        kit: Kit::require().unwrap(),
+    let options = KubeadmOptions {
+        kit: NodeKit::require().unwrap(),
         nodes: 1,
-        filesystem: Filesystem::Ext4,
+        filesystem: NodeFilesystem::Ext4,
     };
     let _cluster = KubeadmCluster::start(options, &|_| {}).unwrap();
     std::thread::sleep(Duration::from_secs(600));
@@ -544,7 +547,7 @@ fn holds_a_node_until_it_is_killed() {
 #[test]
 #[ignore = "a long story"]
 fn a_killed_cluster_leaves_no_process_no_disk_and_no_cgroup() {
-    if Kit::require().is_none() {
+    if NodeKit::require().is_none() {
         return;
     }
     let elsewhere = tempfile::TempDir::new().unwrap();
@@ -563,7 +566,7 @@ fn a_killed_cluster_leaves_no_process_no_disk_and_no_cgroup() {
         let mut entries = std::fs::read_dir(elsewhere.path()).unwrap().flatten();
         let name = |entry: std::fs::DirEntry| entry.file_name().to_string_lossy().into_owned();
         entries
-            .find_map(|entry| Some(name(entry)).filter(|name| name.starts_with(PREFIX_OF_FOLDERS)))
+            .find_map(|entry| Some(name(entry)).filter(|name| name.starts_with(CLUSTER_DIR_PREFIX)))
     };
     let folder = wait_until("the folder of the cluster", folder);
     let processes = || -> Vec<u32> {
@@ -589,6 +592,6 @@ fn a_killed_cluster_leaves_no_process_no_disk_and_no_cgroup() {
         (processes().is_empty() && !disks()).then_some(())
     });
     elsewhere.close().unwrap();
-    cgroups::remove_left(PREFIX_OF_FOLDERS);
+    cgroups::remove_stale(CLUSTER_DIR_PREFIX);
     assert_eq!(cgroups::with_name(&folder), Vec::<PathBuf>::new());
 }

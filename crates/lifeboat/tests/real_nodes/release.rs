@@ -1,12 +1,12 @@
 //! Tests an air-gapped installation of a release on a kubeadm node that pulls from a local
 //! registry.
 
-use crate::support::kubeadm::{NAMESPACE, Nodes, wait_until};
+use crate::support::kubeadm::{KubeadmFixture, NAMESPACE, wait_until};
 use crate::support::node::{text, told};
 use std::path::{Path, PathBuf};
 use test_support::kubernetes::binaries;
-use test_support::real_nodes::{Filesystem, Kit};
-use test_support::registry::{Registry, Users};
+use test_support::real_nodes::{NodeFilesystem, NodeKit};
+use test_support::registry::{RegistryAccess, TestRegistry};
 use test_support::requirement::skip;
 use test_support::tools::{HELM, REGISTRY, require_tool};
 
@@ -25,15 +25,15 @@ fn commands(page: &str, place: &str) -> String {
 }
 
 /// A registry next to the node, and the working directory and shell setup of the installing user.
-struct Site<'n> {
-    nodes: &'n Nodes,
-    registry: Registry,
+struct AirGappedSite<'n> {
+    nodes: &'n KubeadmFixture,
+    registry: TestRegistry,
     dir: PathBuf,
     typed: String,
 }
 
-impl<'n> Site<'n> {
-    fn new(nodes: &'n Nodes, users: Users, archive: &Path) -> Site<'n> {
+impl<'n> AirGappedSite<'n> {
+    fn new(nodes: &'n KubeadmFixture, users: RegistryAccess, archive: &Path) -> AirGappedSite<'n> {
         let dir = nodes.cluster.dir().join(format!("site-{users:?}"));
         let (bin, files) = (dir.join("bin"), dir.join("registry"));
         std::fs::create_dir_all(&bin).unwrap();
@@ -46,7 +46,7 @@ impl<'n> Site<'n> {
         let node = nodes.node("node1");
         let program = require_tool(REGISTRY).unwrap();
         let program = nodes.cluster.command(&program).unwrap();
-        let registry = Registry::start(program, &node.address(), &files, users);
+        let registry = TestRegistry::start(program, &node.address(), &files, users);
         let ca = "/etc/containerd/registry.crt";
         node.write(ca, &std::fs::read(&registry.ca).unwrap())
             .unwrap();
@@ -55,7 +55,7 @@ impl<'n> Site<'n> {
         let hosts = format!("/etc/containerd/certs.d/{address}/hosts.toml");
         node.write(&hosts, trust.as_bytes()).unwrap();
         let typed = commands(PAGE, "").replace("registry.example/", &format!("{address}/"));
-        let mut site = Site {
+        let mut site = AirGappedSite {
             nodes,
             registry,
             dir,
@@ -123,11 +123,11 @@ fn a_release_is_installed_from_the_registry_of_a_site_without_internet() {
     if require_tool(REGISTRY).is_none() || require_tool(HELM).is_none() {
         return;
     }
-    let Some(kit) = Kit::require() else {
+    let Some(kit) = NodeKit::require() else {
         return;
     };
-    let nodes = Nodes::start_empty(kit, 1, Filesystem::Ext4);
-    let site = Site::new(&nodes, Users::Everyone, &archive);
+    let nodes = KubeadmFixture::start_empty(kit, 1, NodeFilesystem::Ext4);
+    let site = AirGappedSite::new(&nodes, RegistryAccess::Everyone, &archive);
     nodes.step("the image is in the registry");
 
     // Like Argo CD, apply all objects at once, and again later.
@@ -158,7 +158,7 @@ fn a_release_is_installed_from_the_registry_of_a_site_without_internet() {
     site.is_gone();
 
     // A registry that asks for a password.
-    let site = Site::new(&nodes, Users::WithPassword, &archive);
+    let site = AirGappedSite::new(&nodes, RegistryAccess::WithPassword, &archive);
     let install = commands(PAGE, "helm");
     let with_secret = "--set 'imagePullSecrets[0].name=registry' --set registry=";
     site.run(&install.replace("--set registry=", with_secret));

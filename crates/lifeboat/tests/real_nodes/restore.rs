@@ -3,16 +3,16 @@
 //! Clusters are slow to start, so each test covers several scenarios. The tests are in one file
 //! because they share the helpers that act as an administrator on a node.
 
-use crate::support::kubeadm::{Nodes, REPOSITORY, wait_until};
+use crate::support::kubeadm::{KubeadmFixture, REPOSITORY, wait_until};
 use crate::support::node::told;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Output;
 use std::time::{Duration, Instant};
-use test_support::kubernetes::faults::Fault;
+use test_support::kubernetes::faults::ClusterFault;
 use test_support::real_nodes::kit::PAUSE;
-use test_support::real_nodes::{Filesystem, RealNode};
+use test_support::real_nodes::{NodeFilesystem, RealNode};
 
 const DATA_DIR: &str = "/var/lib/etcd";
 const MANIFESTS: &str = "/etc/kubernetes/manifests";
@@ -52,17 +52,22 @@ fn run(node: &RealNode, script: &str) -> Output {
 }
 
 /// Runs a runbook block, and answers its prompt with the name of the node's member.
-fn person(nodes: &Nodes, node: &str, word: &str) -> String {
-    person_who_types(nodes, node, word, node)
+fn run_runbook_block(nodes: &KubeadmFixture, node: &str, word: &str) -> String {
+    run_runbook_block_with_input(nodes, node, word, node)
 }
 
 /// After earlier restores, the command may first prompt for a source until it gets a number.
-fn restore_first_choice(nodes: &Nodes) -> String {
-    person_who_types(nodes, "node1", "restore-alone", "node1 1 node1")
+fn restore_first_choice(nodes: &KubeadmFixture) -> String {
+    run_runbook_block_with_input(nodes, "node1", "restore-alone", "node1 1 node1")
 }
 
 /// Runs a runbook block, and enters each word of `answers` as a line of input.
-fn person_who_types(nodes: &Nodes, node: &str, word: &str, answers: &str) -> String {
+fn run_runbook_block_with_input(
+    nodes: &KubeadmFixture,
+    node: &str,
+    word: &str,
+    answers: &str,
+) -> String {
     let script = block(word);
     nodes.step(&format!("{node}: {}", script.replace('\n', "; ")));
     nodes
@@ -80,7 +85,7 @@ fn person_who_types(nodes: &Nodes, node: &str, word: &str, answers: &str) -> Str
 }
 
 /// Asserts that the command is refused and changes nothing, and returns its output.
-fn refused(nodes: &Nodes, node: &str, flags: &str) -> String {
+fn refused(nodes: &KubeadmFixture, node: &str, flags: &str) -> String {
     let before = files(nodes.node(node), &[MANIFESTS, STATE]);
     let output = run(
         nodes.node(node),
@@ -94,7 +99,7 @@ fn refused(nodes: &Nodes, node: &str, flags: &str) -> String {
     said
 }
 
-fn diagnosis(nodes: &Nodes, node: &str) -> Value {
+fn diagnosis(nodes: &KubeadmFixture, node: &str) -> Value {
     let output = run(
         nodes.node(node),
         "etcd-lifeboat cluster-restore --output json",
@@ -102,7 +107,7 @@ fn diagnosis(nodes: &Nodes, node: &str) -> Value {
     serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{}", told(&output)))
 }
 
-fn situation(nodes: &Nodes, node: &str) -> String {
+fn situation(nodes: &KubeadmFixture, node: &str) -> String {
     diagnosis(nodes, node)["situation"]
         .as_str()
         .unwrap()
@@ -110,7 +115,7 @@ fn situation(nodes: &Nodes, node: &str) -> String {
 }
 
 /// Returns whether the ConfigMap exists. Retries, because a new API server may return other errors.
-fn config_map(nodes: &Nodes, name: &str) -> bool {
+fn config_map(nodes: &KubeadmFixture, name: &str) -> bool {
     wait_until(&format!("whether there is a config map {name}"), || {
         let output = nodes.kubectl(&["get", "configmap", name]);
         match output.status.success() {
@@ -120,7 +125,7 @@ fn config_map(nodes: &Nodes, name: &str) -> bool {
     })
 }
 
-fn create_config_map(nodes: &Nodes, name: &str) {
+fn create_config_map(nodes: &KubeadmFixture, name: &str) {
     wait_until(&format!("a new config map {name}"), || {
         let output = nodes.kubectl(&["create", "configmap", name]);
         (output.status.success() || told(&output).contains("(AlreadyExists)")).then_some(())
@@ -129,7 +134,7 @@ fn create_config_map(nodes: &Nodes, name: &str) {
 
 /// Stops backups, so that later changes are in none. Also removes backups taken while the servers
 /// shut down: they contain the opt-out, so restoring one would disable backups.
-fn opt_out(nodes: &Nodes) {
+fn opt_out(nodes: &KubeadmFixture) {
     let before = nodes.kept("node1");
     let hold = format!("touch {REPOSITORY}/{}/hold", before[0]);
     run(nodes.node("node1"), &hold);
@@ -154,7 +159,7 @@ const COMPARED: [&str; 5] = [
 ];
 
 /// Lists the resource, namespace and name of objects that no controller creates or deletes.
-fn objects(nodes: &Nodes) -> BTreeSet<[String; 3]> {
+fn objects(nodes: &KubeadmFixture) -> BTreeSet<[String; 3]> {
     let mut found = BTreeSet::new();
     for resource in COMPARED {
         let listed = wait_until(&format!("the list of {resource}"), || {
@@ -181,7 +186,7 @@ fn changed(changes: &Value, change: &str) -> BTreeSet<[String; 3]> {
         .collect()
 }
 
-fn resource_version(nodes: &Nodes, name: &str) -> i64 {
+fn resource_version(nodes: &KubeadmFixture, name: &str) -> i64 {
     let object = nodes.get(&["configmap", name]).unwrap();
     let version = object["metadata"]["resourceVersion"].as_str();
     version.unwrap().parse().unwrap()
@@ -189,11 +194,11 @@ fn resource_version(nodes: &Nodes, name: &str) -> i64 {
 
 /// Returns the number of the container's processes, or `None` if it is currently unknown.
 fn processes(node: &RealNode, container: &str) -> Option<usize> {
-    node.processes_of(container).ok().map(|pids| pids.len())
+    node.container_pids(container).ok().map(|pids| pids.len())
 }
 
 /// Enables audit logging for the next start of a fenced node's API server.
-fn audit(nodes: &Nodes, node: &str) {
+fn audit(nodes: &KubeadmFixture, node: &str) {
     let policy = "apiVersion: audit.k8s.io/v1\nkind: Policy\nomitStages: [RequestReceived]\nrules: [{level: Metadata}]\n";
     let node = nodes.node(node);
     node.write(&format!("{AUDIT}/policy.yaml"), policy.as_bytes())
@@ -208,7 +213,7 @@ fn audit(nodes: &Nodes, node: &str) {
 }
 
 /// Returns the users that have made write requests according to the audit log.
-fn writers(nodes: &Nodes, node: &str) -> BTreeSet<String> {
+fn writers(nodes: &KubeadmFixture, node: &str) -> BTreeSet<String> {
     let log = run(nodes.node(node), &format!("cat {AUDIT}/audit.log"));
     let log = String::from_utf8_lossy(&log.stdout).into_owned();
     let events = log
@@ -221,7 +226,7 @@ fn writers(nodes: &Nodes, node: &str) -> BTreeSet<String> {
 }
 
 /// Starts a pod that is in no backup.
-fn start_phantom(nodes: &Nodes) {
+fn start_phantom(nodes: &KubeadmFixture) {
     let image = format!("--image=registry.k8s.io/pause:{PAUSE}");
     let place =
         r#"--overrides={"spec":{"nodeName":"node1","tolerations":[{"operator":"Exists"}]}}"#;
@@ -235,8 +240,8 @@ fn start_phantom(nodes: &Nodes) {
 }
 
 /// Leaves etcd frozen, because it would exit by itself when it next purges its old files.
-fn delete_data(nodes: &mut Nodes, node: &str) {
-    nodes.fault(Fault::Freeze, &format!("etcd/{node}"));
+fn delete_data(nodes: &mut KubeadmFixture, node: &str) {
+    nodes.fault(ClusterFault::Freeze, &format!("etcd/{node}"));
     run(nodes.node(node), &format!("rm -rf {DATA_DIR}/member"));
 }
 
@@ -261,8 +266,8 @@ fn files(node: &RealNode, dirs: &[&str]) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 #[test]
-fn a_cluster_of_one_node_that_lost_all_its_data_goes_on_from_its_newest_backup() {
-    let Some(mut nodes) = Nodes::start(1, Filesystem::Ext4) else {
+fn single_node_recovers_from_data_loss_with_its_newest_backup() {
+    let Some(mut nodes) = KubeadmFixture::start(1, NodeFilesystem::Ext4) else {
         return;
     };
     nodes.install(&[]);
@@ -270,7 +275,7 @@ fn a_cluster_of_one_node_that_lost_all_its_data_goes_on_from_its_newest_backup()
         (!nodes.kept("node1").is_empty()).then_some(())
     });
     nodes.step("there is a first backup");
-    person(&nodes, "node1", "program");
+    run_runbook_block(&nodes, "node1", "program");
     create_config_map(&nodes, "before-the-backup");
     nodes.edit("@every 3s", "");
     nodes.wait_for_newer_backup("node1");
@@ -279,11 +284,11 @@ fn a_cluster_of_one_node_that_lost_all_its_data_goes_on_from_its_newest_backup()
     create_config_map(&nodes, "after-the-backup");
 
     delete_data(&mut nodes, "node1");
-    nodes.fault(Fault::Restart, "etcd/node1");
+    nodes.fault(ClusterFault::Restart, "etcd/node1");
     wait_until("that etcd began again with nothing", || {
         (situation(&nodes, "node1") == "data-lost").then_some(())
     });
-    person(&nodes, "node1", "stand-down");
+    run_runbook_block(&nodes, "node1", "stand-down");
     // No choice is needed, because the newest backup is good.
     let next = diagnosis(&nodes, "node1")["next"].to_string();
     assert!(next.contains("cluster-restore --newest"), "{next}");
@@ -291,9 +296,9 @@ fn a_cluster_of_one_node_that_lost_all_its_data_goes_on_from_its_newest_backup()
     let dry_run = block("newest-alone") + " --dry-run";
     let plan = run(nodes.node("node1"), &dry_run);
     assert!(plan.status.success(), "{}", told(&plan));
-    person(&nodes, "node1", "restore-alone");
+    run_runbook_block(&nodes, "node1", "restore-alone");
     assert!(config_map(&nodes, "before-the-backup") && !config_map(&nodes, "after-the-backup"));
-    person(&nodes, "node1", "continue");
+    run_runbook_block(&nodes, "node1", "continue");
     nodes.cluster.wait_until_ready().unwrap();
     assert_eq!(situation(&nodes, "node1"), "healthy");
     nodes.step("the cluster is back");
@@ -303,8 +308,8 @@ fn a_cluster_of_one_node_that_lost_all_its_data_goes_on_from_its_newest_backup()
 
 #[test]
 #[ignore = "a long story"]
-fn a_cluster_that_lost_all_its_data_comes_back_from_one_backup_and_its_nodes_join_it() {
-    let Some(mut nodes) = Nodes::start(3, Filesystem::Ext4) else {
+fn cluster_recovers_from_one_backup_and_its_nodes_rejoin() {
+    let Some(mut nodes) = KubeadmFixture::start(3, NodeFilesystem::Ext4) else {
         return;
     };
     let all = ["node1", "node2", "node3"];
@@ -313,8 +318,8 @@ fn a_cluster_that_lost_all_its_data_comes_back_from_one_backup_and_its_nodes_joi
         wait_until("a first backup", || {
             (!nodes.kept(node).is_empty()).then_some(())
         });
-        person(&nodes, node, "program");
-        let said = person(&nodes, node, "diagnose");
+        run_runbook_block(&nodes, node, "program");
+        let said = run_runbook_block(&nodes, node, "diagnose");
         assert!(said.contains("No restore is needed"), "{said}");
     }
     // With quorum, restoring and joining are refused.
@@ -332,8 +337,8 @@ fn a_cluster_that_lost_all_its_data_comes_back_from_one_backup_and_its_nodes_joi
     nodes.step("there are backups, and something newer");
 
     // Two nodes are gone.
-    nodes.fault(Fault::Stop, "node/node2");
-    nodes.fault(Fault::Stop, "node/node3");
+    nodes.fault(ClusterFault::Stop, "node/node2");
+    nodes.fault(ClusterFault::Stop, "node/node3");
     let said = refused(&nodes, "node1", "latest --without node2");
     assert!(said.contains("could come back online: node3"), "{said}");
     let found = diagnosis(&nodes, "node1");
@@ -345,32 +350,32 @@ fn a_cluster_that_lost_all_its_data_comes_back_from_one_backup_and_its_nodes_joi
         "{found}"
     );
     // The data on disk is newer than the backups, and is recovered.
-    person(&nodes, "node1", "from-disk");
-    person(&nodes, "node1", "newest");
+    run_runbook_block(&nodes, "node1", "from-disk");
+    run_runbook_block(&nodes, "node1", "newest");
     nodes.step("node1 serves what was on its disk");
     assert!(config_map(&nodes, "before-the-backup") && config_map(&nodes, "after-the-backup"));
-    person(&nodes, "node1", "continue");
+    run_runbook_block(&nodes, "node1", "continue");
     create_config_map(&nodes, "between-the-restores");
     let seen = resource_version(&nodes, "between-the-restores");
     assert!(seen > 1_000_000_000, "{seen}");
 
     // Then its data is deleted, and etcd starts again.
     delete_data(&mut nodes, "node1");
-    nodes.fault(Fault::Restart, "etcd/node1");
+    nodes.fault(ClusterFault::Restart, "etcd/node1");
     wait_until("that etcd began again with nothing", || {
         let found = diagnosis(&nodes, "node1");
         (found["situation"] == "data-lost").then_some(())
     });
     nodes.step("etcd of node1 began again with nothing, and this is seen");
-    person(&nodes, "node1", "stand-down");
+    run_runbook_block(&nodes, "node1", "stand-down");
     assert_eq!(processes(nodes.node("node1"), "etcd"), Some(0));
     assert_eq!(situation(&nodes, "node1"), "stood-down");
     let said = refused(&nodes, "node1", "latest");
     assert!(said.contains("form a quorum without this"), "{said}");
 
-    person(&nodes, "node1", "plan");
+    run_runbook_block(&nodes, "node1", "plan");
     audit(&nodes, "node1");
-    let said = person(&nodes, "node1", "restore");
+    let said = run_runbook_block(&nodes, "node1", "restore");
     assert!(said.contains("wrote the full list of changes"), "{said}");
     nodes.step("node1 serves the backup");
     assert!(config_map(&nodes, "before-the-backup") && !config_map(&nodes, "after-the-backup"));
@@ -384,7 +389,7 @@ fn a_cluster_that_lost_all_its_data_comes_back_from_one_backup_and_its_nodes_joi
             "{container} waits"
         );
     }
-    person(&nodes, "node1", "look");
+    run_runbook_block(&nodes, "node1", "look");
     // The node's backup server reports the paused components.
     wait_until("that the pause is reported", || {
         let report = nodes.get(&["nodebackup", "node1"])?;
@@ -403,7 +408,7 @@ fn a_cluster_that_lost_all_its_data_comes_back_from_one_backup_and_its_nodes_joi
                 && user.ends_with("-controller")
     };
     assert!(!writers.iter().any(is_controller), "{writers:?}");
-    person(&nodes, "node1", "continue");
+    run_runbook_block(&nodes, "node1", "continue");
     wait_until("the scheduler of node1", || {
         (processes(nodes.node("node1"), "kube-scheduler") == Some(1)).then_some(())
     });
@@ -411,19 +416,19 @@ fn a_cluster_that_lost_all_its_data_comes_back_from_one_backup_and_its_nodes_joi
 
     // The old cluster's members return. The old and new clusters must not communicate.
     for node in ["node2", "node3"] {
-        nodes.fault(Fault::Start, &format!("node/{node}"));
+        nodes.fault(ClusterFault::Start, &format!("node/{node}"));
     }
     wait_until("etcd of node2", || {
         (processes(nodes.node("node2"), "etcd") == Some(1)).then_some(())
     });
     assert!(config_map(&nodes, "before-the-backup"));
     for node in ["node2", "node3"] {
-        person(&nodes, node, "stand-down");
+        run_runbook_block(&nodes, node, "stand-down");
         let said = refused(&nodes, node, "--rollback");
         assert!(said.contains("reports a different cluster ID"), "{said}");
-        person(&nodes, node, "join");
+        run_runbook_block(&nodes, node, "join");
         nodes.step(&format!("{node} has joined"));
-        person(&nodes, node, "continue-there");
+        run_runbook_block(&nodes, node, "continue-there");
     }
     nodes.cluster.wait_until_ready().unwrap();
     nodes.step("all three nodes are ready");
@@ -441,13 +446,13 @@ fn a_cluster_that_lost_all_its_data_comes_back_from_one_backup_and_its_nodes_joi
 
     // If one member is lost while the cluster has quorum, it must join instead of restoring.
     delete_data(&mut nodes, "node3");
-    nodes.fault(Fault::Restart, "etcd/node3");
+    nodes.fault(ClusterFault::Restart, "etcd/node3");
     wait_until("that node3 is lost", || {
         (situation(&nodes, "node3") == "member-lost").then_some(())
     });
     let said = refused(&nodes, "node3", "latest --without node1,node2");
     assert!(said.contains("--join"), "{said}");
-    person(&nodes, "node3", "join-again");
+    run_runbook_block(&nodes, "node3", "join-again");
     nodes.cluster.wait_until_ready().unwrap();
     assert_eq!(situation(&nodes, "node3"), "healthy");
     assert!(config_map(&nodes, "before-the-backup") && config_map(&nodes, "after-the-restore"));
@@ -457,7 +462,7 @@ fn a_cluster_that_lost_all_its_data_comes_back_from_one_backup_and_its_nodes_joi
 #[test]
 #[ignore = "slow; prints the timings in docs/reference/benchmarks.md"]
 fn a_cluster_whose_three_members_lost_all_data_is_back_in_minutes() {
-    let Some(mut nodes) = Nodes::start(3, Filesystem::Ext4) else {
+    let Some(mut nodes) = KubeadmFixture::start(3, NodeFilesystem::Ext4) else {
         return;
     };
     let all = ["node1", "node2", "node3"];
@@ -470,7 +475,7 @@ fn a_cluster_whose_three_members_lost_all_data_is_back_in_minutes() {
         delete_data(&mut nodes, node);
     }
     for node in all {
-        nodes.fault(Fault::Restart, &format!("etcd/{node}"));
+        nodes.fault(ClusterFault::Restart, &format!("etcd/{node}"));
     }
 
     let start = Instant::now();
@@ -481,25 +486,25 @@ fn a_cluster_whose_three_members_lost_all_data_is_back_in_minutes() {
         )
     };
     for node in all {
-        person(&nodes, node, "program");
+        run_runbook_block(&nodes, node, "program");
     }
     step("each node has the program");
     let said = told(&run(nodes.node("node1"), &block("diagnose")));
     assert!(said.contains("started with an empty database"), "{said}");
     step("the case is known");
     for node in all {
-        person(&nodes, node, "stand-down");
+        run_runbook_block(&nodes, node, "stand-down");
     }
     step("all nodes are stood down");
-    person(&nodes, "node1", "restore");
+    run_runbook_block(&nodes, "node1", "restore");
     assert!(!config_map(&nodes, "after-the-backup"));
     step("the API server answers");
-    person(&nodes, "node1", "continue");
+    run_runbook_block(&nodes, "node1", "continue");
     step("the controllers of node1 start");
     for node in ["node2", "node3"] {
-        person(&nodes, node, "join");
+        run_runbook_block(&nodes, node, "join");
         step(&format!("{node} has joined"));
-        person(&nodes, node, "continue-there");
+        run_runbook_block(&nodes, node, "continue-there");
     }
     nodes.cluster.wait_until_ready().unwrap();
     step("all nodes are ready");
@@ -514,7 +519,7 @@ fn a_cluster_whose_three_members_lost_all_data_is_back_in_minutes() {
 #[test]
 #[ignore = "takes some minutes"]
 fn a_restore_that_is_killed_at_any_step_goes_on_or_is_undone() {
-    let Some(mut nodes) = Nodes::start(1, Filesystem::Ext4) else {
+    let Some(mut nodes) = KubeadmFixture::start(1, NodeFilesystem::Ext4) else {
         return;
     };
     nodes.install(&[]);
@@ -534,12 +539,12 @@ fn a_restore_that_is_killed_at_any_step_goes_on_or_is_undone() {
         .run_ok(&["chmod", "755", "/usr/local/bin/etcd-lifeboat"])
         .unwrap();
     // Without the kubelet, nothing is restarted, and running components are stopped by signals.
-    nodes.fault(Fault::Stop, "kubelet/node1");
+    nodes.fault(ClusterFault::Stop, "kubelet/node1");
     let said = refused(&nodes, "node1", "latest");
     assert!(said.contains("the cluster has quorum"), "{said}");
     let node = nodes.node("node1");
-    person(&nodes, "node1", "stand-down");
-    person(&nodes, "node1", "rollback");
+    run_runbook_block(&nodes, "node1", "stand-down");
+    run_runbook_block(&nodes, "node1", "rollback");
     let dirs = [DATA_DIR, MANIFESTS];
     let before = files(node, &dirs);
     let (mut steps, mut is_moved) = (0, false);
@@ -593,10 +598,10 @@ fn a_restore_that_is_killed_at_any_step_goes_on_or_is_undone() {
         steps - 1
     ));
     assert!(steps > 30, "{steps}");
-    nodes.fault(Fault::Start, "kubelet/node1");
-    person(&nodes, "node1", "restore-alone");
+    nodes.fault(ClusterFault::Start, "kubelet/node1");
+    run_runbook_block(&nodes, "node1", "restore-alone");
     assert!(!config_map(&nodes, "after-the-backup"));
-    person(&nodes, "node1", "continue");
+    run_runbook_block(&nodes, "node1", "continue");
     nodes.cluster.wait_until_ready().unwrap();
     nodes.step("the whole control plane is back");
 
@@ -606,11 +611,11 @@ fn a_restore_that_is_killed_at_any_step_goes_on_or_is_undone() {
     start_phantom(&nodes);
     let older = nodes.kept("node1").remove(0);
     let before = objects(&nodes);
-    person(&nodes, "node1", "backup");
-    let said = person(&nodes, "node1", "list");
+    run_runbook_block(&nodes, "node1", "backup");
+    let said = run_runbook_block(&nodes, "node1", "list");
     assert!(said.contains(&older), "{said}");
     assert!(nodes.kept("node1")[0] > older);
-    person(&nodes, "node1", "stand-down");
+    run_runbook_block(&nodes, "node1", "stand-down");
     let restore = format!("etcd-lifeboat cluster-restore --yes {older}");
     let restored = run(nodes.node("node1"), &restore);
     assert!(restored.status.success(), "{}", told(&restored));
@@ -641,11 +646,11 @@ fn a_restore_that_is_killed_at_any_step_goes_on_or_is_undone() {
     );
     assert!(told(&journal).contains("\"next\": \"continue\""));
     // Roll back as if the backup was wrong. The old data returns as a new cluster.
-    person(&nodes, "node1", "go-back");
+    run_runbook_block(&nodes, "node1", "go-back");
     assert!(config_map(&nodes, "after-the-backup"));
     assert_eq!(objects(&nodes), before);
     nodes.step("back to the data from before a restore that was served");
-    person(&nodes, "node1", "continue");
+    run_runbook_block(&nodes, "node1", "continue");
     nodes.cluster.wait_until_ready().unwrap();
     nodes.step("an older backup than the newest one is restored");
 
@@ -654,7 +659,7 @@ fn a_restore_that_is_killed_at_any_step_goes_on_or_is_undone() {
         // The restored backup contains `Backup/default`, so a server takes backups again.
         opt_out(&nodes);
         create_config_map(&nodes, "in-no-backup");
-        person(&nodes, "node1", "stand-down");
+        run_runbook_block(&nodes, "node1", "stand-down");
         let command = format!(
             "LIFEBOAT_TEST_KILLED_AT_STEP={step} etcd-lifeboat cluster-restore --yes latest || exit $?"
         );
@@ -663,8 +668,8 @@ fn a_restore_that_is_killed_at_any_step_goes_on_or_is_undone() {
         assert_eq!(output.status.code(), Some(134), "step {step}: {said}");
         if step == steps / 3 {
             // The power fails, too. After that nothing starts by itself.
-            nodes.fault(Fault::Stop, "node/node1");
-            nodes.fault(Fault::Start, "node/node1");
+            nodes.fault(ClusterFault::Stop, "node/node1");
+            nodes.fault(ClusterFault::Start, "node/node1");
             wait_until("the kubelet of node1", || {
                 let kubelet = run(nodes.node("node1"), "pgrep -x kubelet");
                 kubelet.status.success().then_some(())
@@ -675,10 +680,10 @@ fn a_restore_that_is_killed_at_any_step_goes_on_or_is_undone() {
         match situation(&nodes, "node1").as_str() {
             // The restore was killed before the journal recorded it.
             "stood-down" => restore_first_choice(&nodes),
-            _ => person(&nodes, "node1", "resume"),
+            _ => run_runbook_block(&nodes, "node1", "resume"),
         };
         assert!(!config_map(&nodes, "in-no-backup"), "step {step}");
-        person(&nodes, "node1", "continue");
+        run_runbook_block(&nodes, "node1", "continue");
         nodes.cluster.wait_until_ready().unwrap();
         nodes.step(&format!("killed before step {step}, and finished"));
     }
@@ -701,7 +706,7 @@ fn a_restore_that_is_killed_at_any_step_goes_on_or_is_undone() {
     assert!(unpacked.status.success(), "{}", told(&unpacked));
     assert_eq!(processes(node, "etcd"), Some(0), "nothing starts by itself");
     restore_first_choice(&nodes);
-    person(&nodes, "node1", "continue");
+    run_runbook_block(&nodes, "node1", "continue");
     nodes.cluster.wait_until_ready().unwrap();
     assert!(!config_map(&nodes, "in-no-backup"));
     nodes.step("a machine with nothing but a backup has the cluster again");

@@ -2,13 +2,13 @@
 //! as a sidecar in etcd's static pod on a kubeadm node.
 
 use crate::support::kubeadm::steps::{newest_is_proven, squeeze_container};
-use crate::support::kubeadm::{NAMESPACE, Nodes, REPOSITORY, wait_until};
+use crate::support::kubeadm::{KubeadmFixture, NAMESPACE, REPOSITORY, wait_until};
 use crate::support::node::told;
 use serde_json::Value;
 use std::process::Child;
 use std::time::Duration;
-use test_support::kubernetes::faults::Fault;
-use test_support::real_nodes::Filesystem;
+use test_support::kubernetes::faults::ClusterFault;
+use test_support::real_nodes::NodeFilesystem;
 
 const PROGRAM: &str = "/usr/bin/etcd-lifeboat";
 
@@ -38,12 +38,12 @@ wait
 
 /// Probes etcd and the API server until it is dropped.
 struct Probes<'n> {
-    nodes: &'n Nodes,
+    nodes: &'n KubeadmFixture,
     child: Child,
 }
 
 impl<'n> Probes<'n> {
-    fn start(nodes: &'n Nodes) -> Self {
+    fn start(nodes: &'n KubeadmFixture) -> Self {
         let node = nodes.node("node1");
         let child = node.command(&["bash", "-c", PROBE]).spawn().unwrap();
         wait_until("the first answers", || {
@@ -75,7 +75,7 @@ impl Drop for Probes<'_> {
 }
 
 /// The static pod of etcd, as the API server shows it.
-fn etcd(nodes: &Nodes) -> Option<Value> {
+fn etcd(nodes: &KubeadmFixture) -> Option<Value> {
     nodes.get(&["-n", "kube-system", "pod", "etcd-node1"])
 }
 
@@ -87,7 +87,7 @@ fn container<'p>(pod: &'p Value, name: &str) -> Option<&'p Value> {
 }
 
 /// Identifies etcd's pod and container, which must not change when only the backup server does.
-fn identity(nodes: &Nodes) -> String {
+fn identity(nodes: &KubeadmFixture) -> String {
     let pod = wait_until("the pod of etcd", || {
         etcd(nodes).filter(|pod| container(pod, "etcd").is_some())
     });
@@ -102,13 +102,13 @@ fn identity(nodes: &Nodes) -> String {
     )
 }
 
-fn edit(nodes: &Nodes, etcd: &str) {
+fn edit(nodes: &KubeadmFixture, etcd: &str) {
     let patch = format!(r#"{{"spec":{{"etcd":{etcd}}}}}"#);
     nodes.kubectl_ok(&["patch", "backup", "default", "--type=merge", "-p", &patch]);
 }
 
 /// Adds the container as the documentation says: by a patch that kubeadm keeps.
-fn add_sidecar(nodes: &Nodes) {
+fn add_sidecar(nodes: &KubeadmFixture) {
     let node = nodes.node("node1");
     let program = std::fs::read(env!("CARGO_BIN_EXE_etcd-lifeboat")).unwrap();
     node.write(PROGRAM, &program).unwrap();
@@ -133,8 +133,8 @@ fn add_sidecar(nodes: &Nodes) {
 
 #[test]
 #[ignore = "a long story"]
-fn etcd_and_the_api_server_answer_whatever_happens_to_the_server_beside_etcd() {
-    let Some(mut nodes) = Nodes::start(1, Filesystem::Ext4) else {
+fn etcd_and_the_api_server_survive_sidecar_faults() {
+    let Some(mut nodes) = KubeadmFixture::start(1, NodeFilesystem::Ext4) else {
         return;
     };
     // A disk of its own, so that it can be full without being etcd's.
@@ -165,13 +165,13 @@ fn etcd_and_the_api_server_answer_whatever_happens_to_the_server_beside_etcd() {
 
     // The sidecar is killed first when memory runs out, although the pod is protected.
     let node = nodes.node("node1");
-    let pid = node.processes_of("etcd-backup-server").unwrap().remove(0);
+    let pid = node.container_pids("etcd-backup-server").unwrap().remove(0);
     let score = |pid: &str| {
         let path = format!("/proc/{pid}/oom_score_adj");
         let score = node.run_ok(&["cat", &path]).unwrap();
         score.trim().parse::<i64>().unwrap()
     };
-    let of_etcd = node.processes_of("etcd").unwrap().remove(0);
+    let of_etcd = node.container_pids("etcd").unwrap().remove(0);
     // Elsewhere etcd has -997. Nodes in namespaces may not go below 0.
     assert_eq!(score(&pid), 900);
     assert!(score(&of_etcd) <= 0);
@@ -226,7 +226,7 @@ fn etcd_and_the_api_server_answer_whatever_happens_to_the_server_beside_etcd() {
         "crashes in a loop",
     ] {
         let mut ready = Vec::new();
-        let mut look = |nodes: &Nodes| {
+        let mut look = |nodes: &KubeadmFixture| {
             let pod = etcd(nodes).unwrap();
             let conditions = pod["status"]["conditions"].as_array().unwrap().clone();
             let found = conditions
@@ -238,7 +238,7 @@ fn etcd_and_the_api_server_answer_whatever_happens_to_the_server_beside_etcd() {
         let probes = Probes::start(&nodes);
         let inside = |command: &str| nodes.node("node1").run_ok(&["bash", "-c", command]);
         let kill = |signal: &str| {
-            let pids = nodes.node("node1").processes_of("etcd-backup-server");
+            let pids = nodes.node("node1").container_pids("etcd-backup-server");
             for pid in pids.unwrap_or_default() {
                 let _ = inside(&format!("kill {signal} {pid}"));
             }
@@ -273,7 +273,7 @@ fn etcd_and_the_api_server_answer_whatever_happens_to_the_server_beside_etcd() {
             "hangs" => {
                 // The kubelet may be delaying the container's restart.
                 wait_until("its process", || {
-                    let pids = nodes.node("node1").processes_of("etcd-backup-server");
+                    let pids = nodes.node("node1").container_pids("etcd-backup-server");
                     pids.ok().filter(|pids| !pids.is_empty())
                 });
                 kill("-STOP");
@@ -344,8 +344,8 @@ fn etcd_and_the_api_server_answer_whatever_happens_to_the_server_beside_etcd() {
         "cp -a {REPOSITORY}/. /kept && umount -l {REPOSITORY} && cp -a /kept/. {REPOSITORY}/"
     );
     nodes.node("node1").run_ok(&["sh", "-c", &moved]).unwrap();
-    nodes.fault(Fault::Stop, "node/node1");
-    nodes.fault(Fault::Start, "node/node1");
+    nodes.fault(ClusterFault::Stop, "node/node1");
+    nodes.fault(ClusterFault::Start, "node/node1");
     nodes.cluster.wait_until_ready_with(2).unwrap();
     nodes.wait_for_newer_backup("node1");
     nodes.step("the power was away");

@@ -1,13 +1,13 @@
 //! Tests per-node volumes on kubeadm nodes, with a dynamic provisioner and with local disks. Also
 //! runs the test plan of the enhancement proposal.
 
-use crate::support::kubeadm::{IMAGE, NAMESPACE, Nodes, wait_until};
+use crate::support::kubeadm::{IMAGE, KubeadmFixture, NAMESPACE, wait_until};
 use crate::support::node::{lifeboat, names, text, told};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use test_support::kubernetes::binaries::{PROVISIONER, require_tool};
-use test_support::kubernetes::faults::Fault;
-use test_support::real_nodes::{Filesystem, ImageContent, with_libraries, write_image};
+use test_support::kubernetes::faults::ClusterFault;
+use test_support::real_nodes::{ImageContent, NodeFilesystem, with_libraries, write_image};
 
 const PROVISIONER_IMAGE: &str = "registry.example/local-path-provisioner:test";
 const SHELL_IMAGE: &str = "registry.example/shell:test";
@@ -76,7 +76,7 @@ spec:
 ";
 
 /// Installs a dynamic provisioner with images that are made here.
-fn install_provisioner(nodes: &Nodes) -> bool {
+fn install_provisioner(nodes: &KubeadmFixture) -> bool {
     let Some(program) = require_tool(PROVISIONER) else {
         return false;
     };
@@ -113,7 +113,7 @@ fn install_provisioner(nodes: &Nodes) -> bool {
 }
 
 /// Lists the backups in a directory of a node or, if it has none, in its subdirectories.
-fn below(nodes: &Nodes, node: &str, dir: &str) -> Vec<String> {
+fn below(nodes: &KubeadmFixture, node: &str, dir: &str) -> Vec<String> {
     let root = nodes.node(node).root().join(&dir[1..]);
     let own = names(&root, "backup");
     if !own.is_empty() {
@@ -131,7 +131,7 @@ fn commands_of_page(number: usize) -> String {
 }
 
 /// Runs shell commands with kubectl and the plugin in `PATH`.
-fn person(nodes: &Nodes, commands: &str) -> String {
+fn run_as_cluster_user(nodes: &KubeadmFixture, commands: &str) -> String {
     let dir = nodes.cluster.dir().join("bin");
     std::fs::create_dir_all(&dir).unwrap();
     let kubectl = test_support::kubernetes::binaries::require()
@@ -160,7 +160,7 @@ fn person(nodes: &Nodes, commands: &str) -> String {
 #[test]
 #[ignore = "takes five minutes: the same is tried without real nodes"]
 fn nodes_have_copies_on_volumes_of_a_provisioner_and_on_local_disks() {
-    let Some(mut nodes) = Nodes::start(2, Filesystem::Ext4) else {
+    let Some(mut nodes) = KubeadmFixture::start(2, NodeFilesystem::Ext4) else {
         return;
     };
     if !install_provisioner(&nodes) {
@@ -171,7 +171,7 @@ fn nodes_have_copies_on_volumes_of_a_provisioner_and_on_local_disks() {
     nodes.wait_until_well(2);
     nodes.step("both nodes have backups");
 
-    println!("{}", person(&nodes, &commands_of_page(1)));
+    println!("{}", run_as_cluster_user(&nodes, &commands_of_page(1)));
     for node in ["node1", "node2"] {
         wait_until("three copies", || {
             (below(&nodes, node, PROVISIONED).len() == 3).then_some(())
@@ -191,22 +191,22 @@ fn nodes_have_copies_on_volumes_of_a_provisioner_and_on_local_disks() {
 
     // Kill the volume's pod while it copies. Copying must continue.
     for _ in 0..3 {
-        nodes.fault(Fault::Restart, "etcd-backup-volume/node1");
+        nodes.fault(ClusterFault::Restart, "etcd-backup-volume/node1");
         let before = below(&nodes, "node1", PROVISIONED);
         wait_until("newer copies", || {
             let now = below(&nodes, "node1", PROVISIONED);
             (!now.is_empty() && now.iter().all(|name| !before.contains(name))).then_some(())
         });
     }
-    let listed = person(&nodes, &commands_of_page(2));
+    let listed = run_as_cluster_user(&nodes, &commands_of_page(2));
     assert!(listed.contains("volume: 20"), "{listed}");
-    let exported = person(&nodes, &commands_of_page(3));
+    let exported = run_as_cluster_user(&nodes, &commands_of_page(3));
     assert!(exported.contains("verified locally"), "{exported}");
     nodes.step("the pod of a volume was killed three times, and a copy was exported");
 
     // A node that is off is not fenced yet.
     nodes.edit("@every 1h", "");
-    nodes.fault(Fault::Stop, "kubelet/node2");
+    nodes.fault(ClusterFault::Stop, "kubelet/node2");
     wait_until("that Kubernetes misses it", || {
         let node = nodes.get(&["node", "node2"])?;
         let conditions = node["status"]["conditions"].as_array()?.clone();
@@ -243,7 +243,7 @@ fn nodes_have_copies_on_volumes_of_a_provisioner_and_on_local_disks() {
         is_gone.then_some(())
     });
     taint("-");
-    nodes.fault(Fault::Start, "kubelet/node2");
+    nodes.fault(ClusterFault::Start, "kubelet/node2");
     nodes.cluster.wait_until_ready().unwrap();
     nodes.step("the volume of a node that may still write is refused, and freed by the taint");
 
@@ -346,7 +346,7 @@ spec:
 #[test]
 #[ignore = "a long story"]
 fn the_test_plan_of_the_proposal() {
-    let Some(nodes) = Nodes::start(1, Filesystem::Ext4) else {
+    let Some(nodes) = KubeadmFixture::start(1, NodeFilesystem::Ext4) else {
         return;
     };
     let wait_for_operator = || {

@@ -6,11 +6,11 @@ use serde_json::Value;
 use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
-use test_support::etcd_binaries::require_usual;
+use test_support::etcd_binaries::require_default;
 use test_support::kubernetes::binaries;
-use test_support::kubernetes::cluster::{Cluster, Options};
-use test_support::kubernetes::image::{Image, Images};
-use test_support::kubernetes::openshift::Flavour;
+use test_support::kubernetes::cluster::{TestCluster, TestClusterOptions};
+use test_support::kubernetes::image::{FakeImage, FakeImageStore};
+use test_support::kubernetes::openshift::OpenShiftFlavor;
 
 pub(crate) const IMAGE: &str = "lifeboat.test/etcd-lifeboat";
 pub(crate) const DOCUMENTED_IMAGE: &str = "registry.example/etcd-lifeboat:0.1.0";
@@ -48,7 +48,7 @@ pub(crate) fn manifests(image: &str, more: &[&str]) -> String {
 }
 
 /// Starts a cluster with everything installed except the operator, which tests run themselves.
-pub(crate) fn cluster(nodes: usize, openshift: Option<Flavour>) -> Option<Operated> {
+pub(crate) fn cluster(nodes: usize, openshift: Option<OpenShiftFlavor>) -> Option<OperatorCluster> {
     let flag: &[&str] = if openshift.is_some() {
         &["--openshift"]
     } else {
@@ -58,14 +58,14 @@ pub(crate) fn cluster(nodes: usize, openshift: Option<Flavour>) -> Option<Operat
 }
 
 /// Installs everything except the operator, and switches to its service account.
-pub(crate) fn installed(mut cluster: Operated, flags: &[&str]) -> Operated {
+pub(crate) fn installed(mut cluster: OperatorCluster, flags: &[&str]) -> OperatorCluster {
     install_without_operator(&cluster, flags);
     cluster.kubeconfig = cluster.account_kubeconfig(cluster.namespace, "etcd-lifeboat-operator");
     cluster
 }
 
 /// Installs everything but the operator itself, with these flags of `manifests`.
-pub(crate) fn install_without_operator(cluster: &Cluster, flags: &[&str]) {
+pub(crate) fn install_without_operator(cluster: &TestCluster, flags: &[&str]) {
     let manifests = manifests(IMAGE, flags);
     let without: Vec<_> = manifests
         .split("---\n")
@@ -75,12 +75,15 @@ pub(crate) fn install_without_operator(cluster: &Cluster, flags: &[&str]) {
 }
 
 /// A cluster in which nothing is installed yet.
-pub(crate) fn bare_cluster(nodes: usize, openshift: Option<Flavour>) -> Option<Operated> {
+pub(crate) fn bare_cluster(
+    nodes: usize,
+    openshift: Option<OpenShiftFlavor>,
+) -> Option<OperatorCluster> {
     cluster_of(nodes, openshift, &|image| image, &[])
 }
 
 /// Like `cluster`, with an etcd quota.
-pub(crate) fn small_cluster(nodes: usize, quota_mib: usize) -> Option<Operated> {
+pub(crate) fn small_cluster(nodes: usize, quota_mib: usize) -> Option<OperatorCluster> {
     let quota = format!("--quota-backend-bytes={}", quota_mib << 20);
     let cluster = cluster_of(nodes, None, &|image| image, &[quota])?;
     Some(installed(cluster, &[]))
@@ -89,32 +92,33 @@ pub(crate) fn small_cluster(nodes: usize, quota_mib: usize) -> Option<Operated> 
 /// Like `bare_cluster`, but applies `change` to the etcd-lifeboat images.
 pub(crate) fn cluster_of_images(
     nodes: usize,
-    openshift: Option<Flavour>,
-    change: &dyn Fn(Image) -> Image,
-) -> Option<Operated> {
+    openshift: Option<OpenShiftFlavor>,
+    change: &dyn Fn(FakeImage) -> FakeImage,
+) -> Option<OperatorCluster> {
     cluster_of(nodes, openshift, change, &[])
 }
 
 fn cluster_of(
     nodes: usize,
-    openshift: Option<Flavour>,
-    change: &dyn Fn(Image) -> Image,
+    openshift: Option<OpenShiftFlavor>,
+    change: &dyn Fn(FakeImage) -> FakeImage,
     etcd_flags: &[String],
-) -> Option<Operated> {
+) -> Option<OperatorCluster> {
     let root = Command::new("unshare").args(["--mount", "true"]).status();
     if !root.is_ok_and(|status| status.success()) {
         test_support::requirement::skip("no mounts of one's own: run as root");
         return None;
     }
-    let image = Image::of_program(Path::new(env!("CARGO_BIN_EXE_etcd-lifeboat"))).with_system();
+    let image =
+        FakeImage::from_binary(Path::new(env!("CARGO_BIN_EXE_etcd-lifeboat"))).with_system();
     let image = change(image);
-    let other = change(Image::of_program(&other_program()).with_system());
-    let cluster = Cluster::start(&Options {
+    let other = change(FakeImage::from_binary(&other_program()).with_system());
+    let cluster = TestCluster::start(&TestClusterOptions {
         nodes,
         kubernetes: binaries::require()?,
-        etcd: require_usual()?,
+        etcd: require_default()?,
         openshift,
-        images: Images::default()
+        images: FakeImageStore::default()
             .with(IMAGE, image.clone())
             .with(DOCUMENTED_IMAGE, image)
             .with(OTHER_IMAGE, other),
@@ -125,7 +129,7 @@ fn cluster_of(
     } else {
         "etcd-lifeboat"
     };
-    Some(Operated {
+    Some(OperatorCluster {
         kubeconfig: cluster.kubeconfig().to_path_buf(),
         cluster,
         namespace,
@@ -134,8 +138,8 @@ fn cluster_of(
 }
 
 /// A cluster with nodes that have the images.
-pub(crate) struct Operated {
-    pub cluster: Cluster,
+pub(crate) struct OperatorCluster {
+    pub cluster: TestCluster,
     /// The kubeconfig for operators that a test starts.
     pub kubeconfig: PathBuf,
     pub namespace: &'static str,
@@ -143,7 +147,7 @@ pub(crate) struct Operated {
     pub may_be_refused: bool,
 }
 
-impl Drop for Operated {
+impl Drop for OperatorCluster {
     fn drop(&mut self) {
         if !std::thread::panicking() {
             self.check_what_was_asked();
@@ -165,7 +169,7 @@ impl Drop for Operated {
     }
 }
 
-impl Operated {
+impl OperatorCluster {
     /// Asserts that no request was denied, and records the permissions used for a check across all
     /// tests.
     fn check_what_was_asked(&self) {
@@ -175,7 +179,7 @@ impl Operated {
             "etcd-lifeboat-agent",
             "etcd-lifeboat-request",
         ] {
-            for event in self.asked_by(self.namespace, account) {
+            for event in self.audit_events(self.namespace, account) {
                 let asked = &event["objectRef"];
                 let text = |field: &str| asked[field].as_str().unwrap_or_default();
                 let resource = match text("subresource") {
@@ -202,16 +206,16 @@ impl Operated {
     }
 }
 
-impl std::ops::Deref for Operated {
-    type Target = Cluster;
+impl std::ops::Deref for OperatorCluster {
+    type Target = TestCluster;
 
-    fn deref(&self) -> &Cluster {
+    fn deref(&self) -> &TestCluster {
         &self.cluster
     }
 }
 
-impl std::ops::DerefMut for Operated {
-    fn deref_mut(&mut self) -> &mut Cluster {
+impl std::ops::DerefMut for OperatorCluster {
+    fn deref_mut(&mut self) -> &mut TestCluster {
         &mut self.cluster
     }
 }
@@ -223,12 +227,12 @@ pub(crate) struct Operator {
 }
 
 impl Operator {
-    pub(crate) fn start(cluster: &Operated, identity: &str, more: &[&str]) -> Operator {
+    pub(crate) fn start(cluster: &OperatorCluster, identity: &str, more: &[&str]) -> Operator {
         Operator::start_as(|_| {}, cluster, identity, more)
     }
 
     /// Starts an operator with a yearly schedule, so that each node takes exactly one backup.
-    pub(crate) fn start_yearly(cluster: &Operated) -> Operator {
+    pub(crate) fn start_yearly(cluster: &OperatorCluster) -> Operator {
         let operator = Operator::start(cluster, "a", &["--controllers=*,-default-backup"]);
         wait_until("the kind", || get(cluster, &["backups"]));
         let version = get(cluster, &["crd", "backups.lifeboat.etcd.io"]).map_or(
@@ -241,7 +245,7 @@ impl Operator {
 
     pub(crate) fn start_as(
         change: impl Fn(&mut Command),
-        cluster: &Operated,
+        cluster: &OperatorCluster,
         identity: &str,
         more: &[&str],
     ) -> Operator {
@@ -289,7 +293,7 @@ impl Drop for Operator {
     }
 }
 
-pub(crate) fn get(cluster: &Cluster, object: &[&str]) -> Option<Value> {
+pub(crate) fn get(cluster: &TestCluster, object: &[&str]) -> Option<Value> {
     cluster.get(object).or_else(|| {
         // Like kubectl, resolve the short name to our own group if the legacy CRD does not exist.
         let (&("backup" | "backups"), rest) = object.split_first()? else {
@@ -307,7 +311,7 @@ pub(crate) fn get(cluster: &Cluster, object: &[&str]) -> Option<Value> {
 
 /// Returns a condition's status, reason and message.
 pub(crate) fn condition(
-    cluster: &Cluster,
+    cluster: &TestCluster,
     object: &[&str],
     type_: &str,
 ) -> Option<(bool, String, String)> {
@@ -325,7 +329,7 @@ pub(crate) fn condition(
 }
 
 /// Returns whether reconciling a `Backup` failed, and the message.
-pub(crate) fn degraded(cluster: &Cluster, backup: &str) -> Option<(bool, String)> {
+pub(crate) fn degraded(cluster: &TestCluster, backup: &str) -> Option<(bool, String)> {
     let found = condition(
         cluster,
         &["backup", backup],
@@ -335,11 +339,11 @@ pub(crate) fn degraded(cluster: &Cluster, backup: &str) -> Option<(bool, String)
 }
 
 /// Whether the backups of a `Backup` are not new enough, the reason and the message.
-pub(crate) fn stale(cluster: &Cluster, backup: &str) -> Option<(bool, String, String)> {
+pub(crate) fn stale(cluster: &TestCluster, backup: &str) -> Option<(bool, String, String)> {
     condition(cluster, &["backup", backup], "Degraded")
 }
 
-pub(crate) fn kept(cluster: &Cluster) -> Vec<Vec<String>> {
+pub(crate) fn kept(cluster: &TestCluster) -> Vec<Vec<String>> {
     let repository = |root: &Path| root.join("var/lib/etcd-auto-backup");
     let nodes = cluster.nodes();
     nodes
@@ -357,7 +361,7 @@ pub(crate) const SET: [&str; 4] = [
 ];
 
 /// Volumes of a class, one on each node, that are bound when a pod uses them.
-pub(crate) fn local_volumes(cluster: &Operated, class: &str) {
+pub(crate) fn local_volumes(cluster: &OperatorCluster, class: &str) {
     let mut objects = format!(
         "
 apiVersion: storage.k8s.io/v1
@@ -391,13 +395,13 @@ spec:
 }
 
 /// Sets annotations of `Backup/default`.
-pub(crate) fn annotate(cluster: &Operated, annotations: &[&str]) {
+pub(crate) fn annotate(cluster: &OperatorCluster, annotations: &[&str]) {
     let command = ["annotate", "backup", "default", "--overwrite"];
     let _ = cluster.kubectl_ok(&[&command[..], annotations].concat());
 }
 
 /// Edits `Backup/default`.
-pub(crate) fn edit(cluster: &Operated, etcd: &str) {
+pub(crate) fn edit(cluster: &OperatorCluster, etcd: &str) {
     wait_until("the default", || get(cluster, &["backup", "default"]));
     let patch = format!(r#"{{"spec":{{"etcd":{etcd}}}}}"#);
     let _ = cluster.kubectl_ok(&["patch", "backup", "default", "--type=merge", "-p", &patch]);
@@ -430,12 +434,12 @@ pub(crate) fn is_well(message: &str, well: &str) -> bool {
 }
 
 /// kubectl finds a plugin by its name in `PATH`.
-pub(crate) fn kubectl_lifeboat(cluster: &Operated, args: &[&str]) -> Output {
+pub(crate) fn kubectl_lifeboat(cluster: &OperatorCluster, args: &[&str]) -> Output {
     kubectl_lifeboat_as(&cluster.outside_kubeconfig(), cluster, args)
 }
 
 /// A `PATH` that contains kubectl and the plugin.
-pub(crate) fn path_with_plugin(cluster: &Operated) -> String {
+pub(crate) fn path_with_plugin(cluster: &OperatorCluster) -> String {
     let dir = cluster.dir().join("bin");
     let plugin = dir.join("kubectl-lifeboat");
     if !plugin.exists() {
@@ -449,7 +453,11 @@ pub(crate) fn path_with_plugin(cluster: &Operated) -> String {
 }
 
 /// Runs the plugin with another user's kubeconfig.
-pub(crate) fn kubectl_lifeboat_as(kubeconfig: &Path, cluster: &Operated, args: &[&str]) -> Output {
+pub(crate) fn kubectl_lifeboat_as(
+    kubeconfig: &Path,
+    cluster: &OperatorCluster,
+    args: &[&str],
+) -> Output {
     Command::new(binaries::require().unwrap().program("kubectl"))
         .arg("lifeboat")
         .args(args)

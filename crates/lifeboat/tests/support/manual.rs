@@ -1,10 +1,10 @@
 //! Runs the documentation's commands in a shell like a reader's.
 
-use crate::support::cluster::{DOCUMENTED_IMAGE, METRICS, Operated, SHARED_MACHINE};
+use crate::support::cluster::{DOCUMENTED_IMAGE, METRICS, OperatorCluster, SHARED_MACHINE};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
-use test_support::etcd_binaries::require_usual;
+use test_support::etcd_binaries::require_default;
 use test_support::kubernetes::binaries;
 
 const REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
@@ -52,7 +52,7 @@ pub(crate) struct Shell {
 }
 
 impl Shell {
-    pub(crate) fn new(cluster: &Operated) -> Option<Shell> {
+    pub(crate) fn new(cluster: &OperatorCluster) -> Option<Shell> {
         let dir = cluster.dir().join("person");
         let bin = dir.join("bin");
         std::fs::create_dir_all(&bin).unwrap();
@@ -87,7 +87,7 @@ impl Shell {
             ),
         );
         binaries::require_tool(binaries::STREAMS)?;
-        let etcdutl = require_usual()?.etcdutl?;
+        let etcdutl = require_default()?.etcdutl?;
         std::os::unix::fs::symlink(etcdutl, shell.bin.join("etcdutl")).unwrap();
         // The tests already run as root.
         shell.program("sudo", "exec \"$@\"");

@@ -4,9 +4,9 @@ use super::node::{command, text};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::sync::Arc;
-use test_support::etcd_binaries::require_usual;
-use test_support::etcd_server::{Options, Server};
-use test_support::node_trees::Kind;
+use test_support::etcd_binaries::require_default;
+use test_support::etcd_server::{TestEtcd, TestEtcdOptions};
+use test_support::node_trees::NodeTreeKind;
 use test_support::private_network::PrivateNetwork;
 
 /// `setpriv` flags that mimic the operator's pods: root without capabilities, so file permissions
@@ -24,7 +24,7 @@ const IN_POD: [&str; 7] = [
 /// A node with its etcd, in a network where etcd's own port is free.
 pub(crate) struct Node {
     pub network: Arc<PrivateNetwork>,
-    pub server: Server,
+    pub server: TestEtcd,
 }
 
 pub(crate) fn own_network() -> Option<Arc<PrivateNetwork>> {
@@ -38,21 +38,21 @@ pub(crate) fn own_network() -> Option<Arc<PrivateNetwork>> {
 }
 
 impl Node {
-    pub(crate) fn start(kind: Kind) -> Option<Node> {
+    pub(crate) fn start(kind: NodeTreeKind) -> Option<Node> {
         Node::start_with(kind, Vec::new())
     }
 
-    pub(crate) fn start_with(kind: Kind, flags: Vec<String>) -> Option<Node> {
-        let binaries = require_usual()?;
+    pub(crate) fn start_with(kind: NodeTreeKind, flags: Vec<String>) -> Option<Node> {
+        let binaries = require_default()?;
         let network = own_network()?;
-        let options = Options {
+        let options = TestEtcdOptions {
             tls: true,
             data_dir: Some(kind.data_dir()),
             network: Some(network.clone()),
             flags,
-            ..Options::default()
+            ..TestEtcdOptions::default()
         };
-        let server = Server::start_with(&binaries, &options);
+        let server = TestEtcd::start_with(&binaries, &options);
         kind.lay_out(server.dir(), &server.endpoint, server.pki.as_ref().unwrap());
         Some(Node { network, server })
     }

@@ -1,6 +1,6 @@
 //! Reads and writes objects of any kind through the API server, with the user's permissions.
 
-use crate::plan::Id;
+use crate::plan::ObjectId;
 use kube::Client;
 use kube::api::{
     DeleteParams, GetParams, ListParams, Patch, PatchParams, PostParams, Preconditions,
@@ -13,7 +13,7 @@ pub(super) const FIELD_MANAGER: &str = "etcd-lifeboat";
 
 /// Selects between a real write and a server-side dry run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum How {
+pub(super) enum WriteMode {
     Write,
     Try,
     /// A dry run that rejects unknown fields instead of silently dropping them.
@@ -21,30 +21,30 @@ pub(super) enum How {
 }
 
 #[derive(Debug, Clone)]
-struct Served {
+struct ServedResource {
     plural: String,
     is_namespaced: bool,
 }
 
 /// A client that discovers and caches the kinds that the API server serves.
-pub struct Api {
+pub struct DynamicClient {
     client: Client,
     /// The discovered kinds, by API version.
-    versions: BTreeMap<String, BTreeMap<String, Served>>,
+    versions: BTreeMap<String, BTreeMap<String, ServedResource>>,
 }
 
-fn text<'v>(object: &'v Value, field: &str) -> &'v str {
+fn str_field<'v>(object: &'v Value, field: &str) -> &'v str {
     object
         .get(field)
         .and_then(Value::as_str)
         .unwrap_or_default()
 }
 
-pub(super) fn is_missing(error: &kube::Error) -> bool {
+pub(super) fn is_not_found(error: &kube::Error) -> bool {
     matches!(error, kube::Error::Api(status) if status.code == 404)
 }
 
-fn root_of(api_version: &str) -> String {
+fn api_root_path(api_version: &str) -> String {
     let root = if api_version.contains('/') {
         "apis"
     } else {
@@ -57,8 +57,8 @@ fn not_served(object: &Value) -> kube::Error {
     let message = format!(
         "the API server does not serve kind {} in {}; either its CRD is not installed or this \
          Kubernetes version does not support it",
-        text(object, "kind"),
-        text(object, "apiVersion")
+        str_field(object, "kind"),
+        str_field(object, "apiVersion")
     );
     kube::Error::Api(
         kube::core::Status::failure(&message, "NotServed")
@@ -67,66 +67,69 @@ fn not_served(object: &Value) -> kube::Error {
     )
 }
 
-impl Api {
+impl DynamicClient {
     #[must_use]
     pub fn new(client: Client) -> Self {
-        Api {
+        DynamicClient {
             client,
             versions: BTreeMap::new(),
         }
     }
 
     /// Clears the discovery cache. Call this after creating a CRD.
-    pub(super) fn forget_kinds(&mut self) {
+    pub(super) fn clear_discovery_cache(&mut self) {
         self.versions.clear();
     }
 
-    async fn list_of(&self, path: &str) -> Result<Value, kube::Error> {
+    async fn get_list(&self, path: &str) -> Result<Value, kube::Error> {
         let request = Request::new(path).list(&ListParams::default());
         self.client
             .request(request.map_err(kube::Error::BuildRequest)?)
             .await
     }
 
-    async fn kinds(&mut self, api_version: &str) -> Result<&BTreeMap<String, Served>, kube::Error> {
+    async fn discover_kinds(
+        &mut self,
+        api_version: &str,
+    ) -> Result<&BTreeMap<String, ServedResource>, kube::Error> {
         if !self.versions.contains_key(api_version) {
-            let answer = match self.list_of(&root_of(api_version)).await {
-                Err(error) if is_missing(&error) => Value::Null,
+            let answer = match self.get_list(&api_root_path(api_version)).await {
+                Err(error) if is_not_found(&error) => Value::Null,
                 answer => answer?,
             };
             let resources = answer.get("resources").and_then(Value::as_array);
             let kinds = resources.into_iter().flatten().filter_map(|one| {
-                let plural = text(one, "name");
-                let served = Served {
+                let plural = str_field(one, "name");
+                let served = ServedResource {
                     plural: plural.into(),
                     is_namespaced: one.get("namespaced") == Some(&Value::Bool(true)),
                 };
-                (!plural.contains('/')).then(|| (text(one, "kind").to_string(), served))
+                (!plural.contains('/')).then(|| (str_field(one, "kind").to_string(), served))
             });
             self.versions.insert(api_version.into(), kinds.collect());
         }
-        static NONE: BTreeMap<String, Served> = BTreeMap::new();
+        static NONE: BTreeMap<String, ServedResource> = BTreeMap::new();
         Ok(self.versions.get(api_version).unwrap_or(&NONE))
     }
 
     /// Returns the URL path of the object's collection. If its API version is not served, switches
     /// the object to the preferred version.
-    async fn place(&mut self, object: &mut Value) -> Result<String, kube::Error> {
+    async fn collection_path(&mut self, object: &mut Value) -> Result<String, kube::Error> {
         let (mut api_version, kind) = (
-            text(object, "apiVersion").to_string(),
-            text(object, "kind").to_string(),
+            str_field(object, "apiVersion").to_string(),
+            str_field(object, "kind").to_string(),
         );
-        let mut served = self.kinds(&api_version).await?.get(&kind).cloned();
+        let mut served = self.discover_kinds(&api_version).await?.get(&kind).cloned();
         if served.is_none()
             && let Some((group, _)) = api_version.split_once('/')
         {
-            let group = self.list_of(&format!("/apis/{group}")).await;
+            let group = self.get_list(&format!("/apis/{group}")).await;
             let preferred = group
                 .as_ref()
                 .ok()
                 .and_then(|group| group.pointer("/preferredVersion/groupVersion"));
             if let Some(preferred) = preferred.and_then(Value::as_str) {
-                served = self.kinds(preferred).await?.get(&kind).cloned();
+                served = self.discover_kinds(preferred).await?.get(&kind).cloned();
                 api_version = preferred.into();
             }
         }
@@ -137,7 +140,7 @@ impl Api {
         let namespace = object
             .pointer("/metadata/namespace")
             .and_then(Value::as_str);
-        let root = root_of(&api_version);
+        let root = api_root_path(&api_version);
         Ok(match namespace.filter(|_| served.is_namespaced) {
             Some(namespace) => format!("{root}/namespaces/{namespace}/{}", served.plural),
             None => format!("{root}/{}", served.plural),
@@ -146,31 +149,31 @@ impl Api {
 
     pub(super) async fn get(&mut self, object: &Value) -> Result<Option<Value>, kube::Error> {
         let mut object = object.clone();
-        let place = match self.place(&mut object).await {
-            Err(error) if is_missing(&error) => return Ok(None),
+        let place = match self.collection_path(&mut object).await {
+            Err(error) if is_not_found(&error) => return Ok(None),
             place => place?,
         };
-        let name = Id::of(&object).name;
+        let name = ObjectId::from_object(&object).name;
         let request = Request::new(place).get(&name, &GetParams::default());
         let request = request.map_err(kube::Error::BuildRequest)?;
         match self.client.request::<Value>(request).await {
-            Err(error) if is_missing(&error) => Ok(None),
+            Err(error) if is_not_found(&error) => Ok(None),
             found => found.map(Some),
         }
     }
 
     /// Lists the objects of a kind in a namespace. The list is empty if the kind is not served.
-    pub(super) async fn list_in(
+    pub(super) async fn list_in_namespace(
         &mut self,
         namespace: &str,
         api_version: &str,
         kind: &str,
     ) -> Result<Vec<Value>, kube::Error> {
         // Check discovery first: restricted users get 403 even for kinds that do not exist.
-        let Some(served) = self.kinds(api_version).await?.get(kind).cloned() else {
+        let Some(served) = self.discover_kinds(api_version).await?.get(kind).cloned() else {
             return Ok(Vec::new());
         };
-        let root = root_of(api_version);
+        let root = api_root_path(api_version);
         let path = format!("{root}/namespaces/{namespace}/{}", served.plural);
         self.list(&path, api_version, kind).await
     }
@@ -182,7 +185,7 @@ impl Api {
         api_version: &str,
         kind: &str,
     ) -> Result<Vec<Value>, kube::Error> {
-        let mut list = self.list_of(path).await?;
+        let mut list = self.get_list(path).await?;
         let items = list.get_mut("items").and_then(Value::as_array_mut);
         let mut items = items.map(std::mem::take).unwrap_or_default();
         for item in items.iter_mut().filter_map(Value::as_object_mut) {
@@ -192,9 +195,9 @@ impl Api {
         Ok(items)
     }
 
-    fn params(how: How) -> PostParams {
+    fn params(how: WriteMode) -> PostParams {
         PostParams {
-            dry_run: how != How::Write,
+            dry_run: how != WriteMode::Write,
             field_manager: Some(FIELD_MANAGER.into()),
         }
     }
@@ -202,9 +205,9 @@ impl Api {
     async fn send(
         &self,
         mut request: http::Request<Vec<u8>>,
-        how: How,
+        how: WriteMode,
     ) -> Result<Value, kube::Error> {
-        if how == How::TryStrictly {
+        if how == WriteMode::TryStrictly {
             let uri = format!("{}&fieldValidation=Strict", request.uri());
             // Appending a parameter keeps the URI valid.
             if let Ok(uri) = uri.parse() {
@@ -214,19 +217,27 @@ impl Api {
         self.client.request(request).await
     }
 
-    pub(super) async fn create(&mut self, object: &Value, how: How) -> Result<Value, kube::Error> {
+    pub(super) async fn create(
+        &mut self,
+        object: &Value,
+        how: WriteMode,
+    ) -> Result<Value, kube::Error> {
         let mut object = object.clone();
-        let place = self.place(&mut object).await?;
+        let place = self.collection_path(&mut object).await?;
         let body = serde_json::to_vec(&object).map_err(kube::Error::SerdeError)?;
         let request = Request::new(place).create(&Self::params(how), body);
         self.send(request.map_err(kube::Error::BuildRequest)?, how)
             .await
     }
 
-    pub(super) async fn replace(&mut self, object: &Value, how: How) -> Result<Value, kube::Error> {
+    pub(super) async fn replace(
+        &mut self,
+        object: &Value,
+        how: WriteMode,
+    ) -> Result<Value, kube::Error> {
         let mut object = object.clone();
-        let place = self.place(&mut object).await?;
-        let name = Id::of(&object).name;
+        let place = self.collection_path(&mut object).await?;
+        let name = ObjectId::from_object(&object).name;
         let body = serde_json::to_vec(&object).map_err(kube::Error::SerdeError)?;
         let request = Request::new(place).replace(&name, &Self::params(how), body);
         self.send(request.map_err(kube::Error::BuildRequest)?, how)
@@ -240,8 +251,8 @@ impl Api {
         patch: &Value,
     ) -> Result<Value, kube::Error> {
         let mut object = object.clone();
-        let place = self.place(&mut object).await?;
-        let name = Id::of(&object).name;
+        let place = self.collection_path(&mut object).await?;
+        let name = ObjectId::from_object(&object).name;
         let params = PatchParams {
             field_manager: Some(FIELD_MANAGER.into()),
             ..PatchParams::default()
@@ -259,8 +270,8 @@ impl Api {
         status: &Value,
     ) -> Result<Value, kube::Error> {
         let mut own = object.clone();
-        let place = self.place(&mut own).await?;
-        let name = Id::of(&own).name;
+        let place = self.collection_path(&mut own).await?;
+        let name = ObjectId::from_object(&own).name;
         let patch = json!({"status": status});
         let request = Request::new(place).patch_subresource(
             "status",
@@ -270,7 +281,7 @@ impl Api {
         );
         let request = request.map_err(kube::Error::BuildRequest)?;
         match self.client.request::<Value>(request).await {
-            Err(error) if is_missing(&error) => self.patch(object, &patch).await,
+            Err(error) if is_not_found(&error) => self.patch(object, &patch).await,
             patched => patched,
         }
     }
@@ -278,7 +289,7 @@ impl Api {
     /// Deletes an object and its dependents, unless it has changed since it was read.
     pub(super) async fn delete(&mut self, live: &Value) -> Result<(), kube::Error> {
         let mut object = live.clone();
-        let place = self.place(&mut object).await?;
+        let place = self.collection_path(&mut object).await?;
         let part = |name: &str| {
             live.pointer(&format!("/metadata/{name}"))?
                 .as_str()
@@ -288,7 +299,7 @@ impl Api {
             uid: part("uid"),
             resource_version: part("resourceVersion"),
         });
-        let request = Request::new(place).delete(&Id::of(&object).name, &params);
+        let request = Request::new(place).delete(&ObjectId::from_object(&object).name, &params);
         let request = request.map_err(kube::Error::BuildRequest)?;
         self.client.request::<Value>(request).await.map(|_| ())
     }

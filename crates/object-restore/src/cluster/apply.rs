@@ -1,31 +1,34 @@
 //! Applies a restore plan. Failed objects are retried at the end, once their dependencies exist.
 
-use super::api::{Api, FIELD_MANAGER};
-use super::event::{Change, Event, Sink};
-use super::undo_file::{Header, UndoFile, cluster_id};
-use super::write::{TRIES, Written, create, overwrite, status_of};
-use crate::plan::{Action, Done, Id, Item, Overwriting, Plan, account_patch, with_old_writers};
+use super::api::{DynamicClient, FIELD_MANAGER};
+use super::event::{ObjectChangeKind, ObjectRestoreEvent, RestoreEventSink};
+use super::undo_file::{UndoFileHeader, UndoFileWriter, cluster_id};
+use super::write::{MAX_ATTEMPTS, WrittenObject, create, http_status, overwrite};
+use crate::plan::{
+    ObjectAction, ObjectId, ObjectRestorePlan, OverwritePolicy, PlanItem, UndoRecord,
+    merge_old_managers, service_account_patch,
+};
 use cluster_client::api_error_message;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-const CRD_WITHIN: Duration = Duration::from_secs(30);
-const ASK_AGAIN_AFTER: Duration = Duration::from_millis(500);
+const CRD_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The result of [`apply`].
 #[derive(Debug, Default)]
-pub struct Outcome {
+pub struct ApplyOutcome {
     pub created: usize,
     pub changed: usize,
     /// The objects that failed, each with the reason.
-    pub failed: Vec<(Id, String)>,
+    pub failed: Vec<(ObjectId, String)>,
     pub has_undo_file: bool,
 }
 
 /// Returns the item's object, or a stub that only identifies it if the item has none.
-fn named(item: &Item) -> Value {
+fn object_or_stub(item: &PlanItem) -> Value {
     match &item.object {
         Value::Null => {
             let version = if item.id.group.is_empty() {
@@ -39,60 +42,69 @@ fn named(item: &Item) -> Value {
     }
 }
 
-async fn new(api: &mut Api, item: &Item) -> Result<Written, kube::Error> {
+async fn create_item(
+    api: &mut DynamicClient,
+    item: &PlanItem,
+) -> Result<WrittenObject, kube::Error> {
     match create(api, &item.object, false).await {
         // A new namespace gets its default ServiceAccount immediately.
-        Err(error) if status_of(&error) == 409 && item.id.kind == "ServiceAccount" => {
-            change(api, &item.object, &account_patch(&item.object)).await
+        Err(error) if http_status(&error) == 409 && item.id.kind == "ServiceAccount" => {
+            patch_object(api, &item.object, &service_account_patch(&item.object)).await
         }
         created => created,
     }
 }
 
-async fn change(api: &mut Api, object: &Value, patch: &Value) -> Result<Written, kube::Error> {
+async fn patch_object(
+    api: &mut DynamicClient,
+    object: &Value,
+    patch: &Value,
+) -> Result<WrittenObject, kube::Error> {
     let before = api.get(object).await?;
     let object = api.patch(object, patch).await?;
-    Ok(Written {
+    Ok(WrittenObject {
         object,
         before,
         notes: Vec::new(),
     })
 }
 
-async fn old_content(
-    api: &mut Api,
-    overwriting: &Overwriting,
-    item: &Item,
-) -> Result<Written, kube::Error> {
+async fn overwrite_item(
+    api: &mut DynamicClient,
+    overwriting: &OverwritePolicy,
+    item: &PlanItem,
+) -> Result<WrittenObject, kube::Error> {
     let mut tries = 0;
     loop {
         let Some(live) = api.get(&item.object).await? else {
-            return new(api, item).await;
+            return create_item(api, item).await;
         };
         tries += 1;
         match overwrite(api, overwriting, item, &live, false).await {
-            Err(error) if status_of(&error) == 409 && tries < TRIES => {}
+            Err(error) if http_status(&error) == 409 && tries < MAX_ATTEMPTS => {}
             written => return written.map(|(written, _)| written),
         }
     }
 }
 
-async fn one(
-    api: &mut Api,
-    overwriting: &Overwriting,
-    item: &Item,
-) -> Result<Option<Written>, kube::Error> {
+async fn write_item(
+    api: &mut DynamicClient,
+    overwriting: &OverwritePolicy,
+    item: &PlanItem,
+) -> Result<Option<WrittenObject>, kube::Error> {
     match &item.action {
-        Action::LeaveOut(_) => Ok(None),
-        Action::Create => new(api, item).await.map(Some),
-        Action::Patch(patch) => change(api, &named(item), patch).await.map(Some),
-        Action::Overwrite => old_content(api, overwriting, item).await.map(Some),
+        ObjectAction::LeaveOut(_) => Ok(None),
+        ObjectAction::Create => create_item(api, item).await.map(Some),
+        ObjectAction::Patch(patch) => patch_object(api, &object_or_stub(item), patch)
+            .await
+            .map(Some),
+        ObjectAction::Overwrite => overwrite_item(api, overwriting, item).await.map(Some),
     }
 }
 
 /// Waits until the API server serves the kind that `crd` defines.
-async fn wait_for_crd(api: &mut Api, crd: &Value) {
-    let deadline = tokio::time::Instant::now() + CRD_WITHIN;
+async fn wait_for_crd(api: &mut DynamicClient, crd: &Value) {
+    let deadline = tokio::time::Instant::now() + CRD_TIMEOUT;
     while tokio::time::Instant::now() < deadline {
         let live = api.get(crd).await.ok().flatten().unwrap_or_default();
         let conditions = live
@@ -104,26 +116,31 @@ async fn wait_for_crd(api: &mut Api, crd: &Value) {
         if conditions.iter().flatten().any(is_served) {
             break;
         }
-        tokio::time::sleep(ASK_AGAIN_AFTER).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
-    api.forget_kinds();
+    api.clear_discovery_cache();
 }
 
 /// Writes the objects of a plan in order, and records each change in an undo file.
 /// `address` is the URL of the API server.
-pub async fn apply(api: &mut Api, plan: &Plan, address: &str, sink: Sink<'_>) -> Outcome {
-    let header = Header {
+pub async fn apply(
+    api: &mut DynamicClient,
+    plan: &ObjectRestorePlan,
+    address: &str,
+    sink: RestoreEventSink<'_>,
+) -> ApplyOutcome {
+    let header = UndoFileHeader {
         cluster: cluster_id(api, address).await,
         address: address.into(),
         at: Timestamp::now(),
     };
-    let mut undo_file = UndoFile::begin(header, sink);
+    let mut undo_file = UndoFileWriter::begin(header, sink);
     let (items, how) = (&plan.items, &plan.overwriting);
-    let mut outcome = Outcome::default();
-    let mut made: BTreeMap<Id, Value> = BTreeMap::new();
+    let mut outcome = ApplyOutcome::default();
+    let mut made: BTreeMap<ObjectId, Value> = BTreeMap::new();
     let mut again = Vec::new();
     for item in items {
-        if let Err(error) = take(
+        if let Err(error) = apply_item(
             api,
             how,
             item,
@@ -138,7 +155,7 @@ pub async fn apply(api: &mut Api, plan: &Plan, address: &str, sink: Sink<'_>) ->
         }
     }
     for (item, first) in again {
-        let taken = take(
+        let taken = apply_item(
             api,
             how,
             item,
@@ -157,8 +174,8 @@ pub async fn apply(api: &mut Api, plan: &Plan, address: &str, sink: Sink<'_>) ->
     }
     for item in items {
         if let Some(object) = made.get(&item.id).cloned() {
-            match remember(api, item, &object, &made).await {
-                Ok(Some(newest)) => undo_file.add(Done::of(None, &newest)),
+            match restore_deferred_fields(api, item, &object, &made).await {
+                Ok(Some(newest)) => undo_file.add(UndoRecord::new(None, &newest)),
                 Ok(None) => {}
                 Err(error) => {
                     let problem = api_error_message(&error);
@@ -177,40 +194,40 @@ pub async fn apply(api: &mut Api, plan: &Plan, address: &str, sink: Sink<'_>) ->
     outcome
 }
 
-async fn take(
-    api: &mut Api,
-    overwriting: &Overwriting,
-    item: &Item,
-    outcome: &mut Outcome,
-    made: &mut BTreeMap<Id, Value>,
-    undo_file: &mut UndoFile<'_>,
-    sink: Sink<'_>,
+async fn apply_item(
+    api: &mut DynamicClient,
+    overwriting: &OverwritePolicy,
+    item: &PlanItem,
+    outcome: &mut ApplyOutcome,
+    made: &mut BTreeMap<ObjectId, Value>,
+    undo_file: &mut UndoFileWriter<'_>,
+    sink: RestoreEventSink<'_>,
 ) -> Result<(), kube::Error> {
-    let written = match one(api, overwriting, item).await {
+    let written = match write_item(api, overwriting, item).await {
         Ok(Some(written)) => written,
         Ok(None) => return Ok(()),
         Err(error) => {
             let is_answer = matches!(error, kube::Error::Api(_));
             if !is_answer {
-                undo_file.add(Done::unknown(&named(item)));
+                undo_file.add(UndoRecord::unconfirmed(&object_or_stub(item)));
             }
             return Err(error);
         }
     };
-    undo_file.add(Done::of(written.before.as_ref(), &written.object));
+    undo_file.add(UndoRecord::new(written.before.as_ref(), &written.object));
     let change = match item.action {
-        Action::Create => {
+        ObjectAction::Create => {
             outcome.created += 1;
-            Change::Created
+            ObjectChangeKind::Created
         }
         _ => {
             outcome.changed += 1;
-            Change::Updated
+            ObjectChangeKind::Updated
         }
     };
-    sink(Event::Changed(change, &item.id));
+    sink(ObjectRestoreEvent::Changed(change, &item.id));
     for note in &written.notes {
-        sink(Event::Adjusted(&item.id, note));
+        sink(ObjectRestoreEvent::Adjusted(&item.id, note));
     }
     if item.id.kind == "CustomResourceDefinition" {
         wait_for_crd(api, &item.object).await;
@@ -223,15 +240,15 @@ async fn take(
 
 /// Restores a new object's owner references (with the new UIDs), managed fields and status. Returns
 /// the object, unless another client has modified it.
-async fn remember(
-    api: &mut Api,
-    item: &Item,
+async fn restore_deferred_fields(
+    api: &mut DynamicClient,
+    item: &PlanItem,
     object: &Value,
-    made: &BTreeMap<Id, Value>,
+    made: &BTreeMap<ObjectId, Value>,
 ) -> Result<Option<Value>, kube::Error> {
     let mut owners = Vec::new();
     for reference in &item.owners {
-        if let Some(uid) = uid_of_owner(api, item, reference, made).await? {
+        if let Some(uid) = find_owner_uid(api, item, reference, made).await? {
             let mut reference = reference.clone();
             if let Some(known) = reference.get_mut("uid") {
                 *known = uid;
@@ -239,7 +256,7 @@ async fn remember(
             owners.push(reference);
         }
     }
-    let done = give_metadata(api, item, object, owners).await;
+    let done = restore_metadata(api, item, object, owners).await;
     let done = match (done, &item.status) {
         (Ok(newest), Some(status)) => {
             let set = api.set_status(object, status).await;
@@ -249,16 +266,16 @@ async fn remember(
     };
     match done {
         // A controller has already deleted it, which is normal for some objects.
-        Err(error) if status_of(&error) == 404 => Ok(None),
+        Err(error) if http_status(&error) == 404 => Ok(None),
         done => done,
     }
 }
 
 /// Sets owner references and managed fields, preserving what other clients have written since the
 /// object was created.
-async fn give_metadata(
-    api: &mut Api,
-    item: &Item,
+async fn restore_metadata(
+    api: &mut DynamicClient,
+    item: &PlanItem,
     object: &Value,
     owners: Vec<Value>,
 ) -> Result<Option<Value>, kube::Error> {
@@ -267,7 +284,7 @@ async fn give_metadata(
     loop {
         let mut metadata = serde_json::Map::new();
         if !item.managed_fields.is_empty() {
-            let fields = with_old_writers(&item.managed_fields, &live, FIELD_MANAGER);
+            let fields = merge_old_managers(&item.managed_fields, &live, FIELD_MANAGER);
             metadata.insert("managedFields".into(), fields.into());
         }
         // A controller may have adopted the object in the meantime.
@@ -281,11 +298,13 @@ async fn give_metadata(
         metadata.insert("resourceVersion".into(), version.into());
         tries += 1;
         match api.patch(object, &json!({"metadata": metadata})).await {
-            Err(error) if status_of(&error) == 409 && tries < TRIES => {
+            Err(error) if http_status(&error) == 409 && tries < MAX_ATTEMPTS => {
                 let Some(newest) = api.get(object).await? else {
                     return Ok(None);
                 };
-                is_ours = Done::of(None, object).check(&newest).is_ok();
+                is_ours = UndoRecord::new(None, object)
+                    .check_undoable(&newest)
+                    .is_ok();
                 live = newest;
             }
             patched => return patched.map(|patched| is_ours.then_some(patched)),
@@ -295,13 +314,13 @@ async fn give_metadata(
 
 /// Returns the owner's current UID, or `None` if the owner is gone. A dangling reference would make
 /// the garbage collector delete the object.
-async fn uid_of_owner(
-    api: &mut Api,
-    item: &Item,
+async fn find_owner_uid(
+    api: &mut DynamicClient,
+    item: &PlanItem,
     reference: &Value,
-    made: &BTreeMap<Id, Value>,
+    made: &BTreeMap<ObjectId, Value>,
 ) -> Result<Option<Value>, kube::Error> {
-    for id in item.id.owners(reference) {
+    for id in item.id.owner_candidates(reference) {
         let live = match made.get(&id) {
             Some(made) => Some(made.clone()),
             None => {

@@ -1,31 +1,31 @@
 //! Describes the field changes that a restore or an undo makes to an existing object.
 
-use crate::plan::{Id, Kept};
+use crate::plan::{ObjectId, UnrevertedField};
 use kubernetes_objects::FieldChange;
 
 /// This annotation duplicates the other fields.
 const LAST_APPLIED: &str = "metadata.annotations[kubectl.kubernetes.io/last-applied-configuration]";
 
 /// The changes that a plan makes to an existing object.
-pub struct Changes {
-    pub id: Id,
+pub struct ObjectChanges {
+    pub id: ObjectId,
     pub fields: Vec<FieldChange>,
     /// The fields that are left unchanged because a controller owns them.
-    pub kept: Vec<Kept>,
+    pub kept: Vec<UnrevertedField>,
 }
 
-impl Changes {
+impl ObjectChanges {
     /// Summarizes the changed fields for a table row.
     #[must_use]
     pub fn summary(&self) -> String {
-        const NAMED: usize = 3;
+        const MAX_NAMED_FIELDS: usize = 3;
         let fields = self.shown_fields();
         let names: Vec<_> = fields
             .iter()
-            .take(NAMED)
+            .take(MAX_NAMED_FIELDS)
             .map(|change| change.field.as_str())
             .collect();
-        let more = match fields.len().saturating_sub(NAMED) {
+        let more = match fields.len().saturating_sub(MAX_NAMED_FIELDS) {
             0 => String::new(),
             more => format!(" and {more} more"),
         };

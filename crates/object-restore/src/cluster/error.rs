@@ -3,12 +3,12 @@
 use super::history::HistoryError;
 use cluster_client::api_error_message;
 use jiff::Timestamp;
-use text::time::local;
 use std::io;
 use std::path::PathBuf;
+use text::time::format_local;
 
 #[derive(Debug, thiserror::Error)]
-pub enum Error {
+pub enum ObjectRestoreError {
     #[error("cannot read live objects from the cluster: {}", api_error_message(.0))]
     ReadLive(Box<kube::Error>),
     #[error("cannot read namespace {}: {}", .0, api_error_message(.1))]
@@ -26,9 +26,9 @@ pub enum Error {
     UndoFile(#[from] UndoFileError),
 }
 
-impl Error {
+impl ObjectRestoreError {
     pub(super) fn read_live(error: kube::Error) -> Self {
-        Error::ReadLive(Box::new(error))
+        ObjectRestoreError::ReadLive(Box::new(error))
     }
 }
 
@@ -54,12 +54,12 @@ pub enum UndoFileError {
         .0.display()
     )]
     OtherCluster(PathBuf),
-    #[error("this restore was already undone at {}", local(*.0))]
+    #[error("this restore was already undone at {}", format_local(*.0))]
     AlreadyUndone(Timestamp),
     #[error(
         "the last restore was already undone at {}. To undo an earlier restore, specify its undo \
          file with --undo=FILE (look in the same directory as {})",
-        local(*.0),
+        format_local(*.0),
         .1.display()
     )]
     LastAlreadyUndone(Timestamp, PathBuf),

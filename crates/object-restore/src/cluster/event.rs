@@ -1,7 +1,7 @@
 //! Defines the events that a restore or an undo reports while it runs.
 
 use super::error::UndoFileError;
-use crate::plan::Id;
+use crate::plan::ObjectId;
 use cluster_client::api_error_message;
 use std::fmt;
 use std::path::Path;
@@ -10,10 +10,10 @@ use text::escape::one_line;
 use text::shell::ShellCommand;
 
 /// Receives events as they happen.
-pub type Sink<'s> = &'s dyn Fn(Event<'_>);
+pub type RestoreEventSink<'s> = &'s dyn Fn(ObjectRestoreEvent<'_>);
 
 #[derive(Debug, Clone, Copy)]
-pub enum Change {
+pub enum ObjectChangeKind {
     Created,
     Updated,
     Reverted,
@@ -22,10 +22,10 @@ pub enum Change {
 
 /// Progress, or a problem that does not stop the work.
 #[derive(Clone, Copy)]
-pub enum Event<'e> {
-    Changed(Change, &'e Id),
+pub enum ObjectRestoreEvent<'e> {
+    Changed(ObjectChangeKind, &'e ObjectId),
     /// An object was written, but differs from the plan as described.
-    Adjusted(&'e Id, &'e str),
+    Adjusted(&'e ObjectId, &'e str),
     /// A volume is about to be deleted, and `command` would retain it.
     VolumeAtRisk {
         name: &'e str,
@@ -55,27 +55,29 @@ pub enum Event<'e> {
     UndoFileNotRemoved(&'e Path, &'e std::io::Error),
 }
 
-impl fmt::Display for Event<'_> {
+impl fmt::Display for ObjectRestoreEvent<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
-            Event::Changed(Change::Created, id) => write!(f, "created {id}"),
-            Event::Changed(Change::Updated, id) => write!(f, "updated {id}"),
-            Event::Changed(Change::Reverted, id) => write!(f, "reverted {id}"),
-            Event::Changed(Change::Deleted, id) => write!(f, "deleted {id}"),
-            Event::Adjusted(id, note) => write!(f, "{id}: {note}"),
-            Event::VolumeAtRisk { name, command } => write!(
+            ObjectRestoreEvent::Changed(ObjectChangeKind::Created, id) => write!(f, "created {id}"),
+            ObjectRestoreEvent::Changed(ObjectChangeKind::Updated, id) => write!(f, "updated {id}"),
+            ObjectRestoreEvent::Changed(ObjectChangeKind::Reverted, id) => {
+                write!(f, "reverted {id}")
+            }
+            ObjectRestoreEvent::Changed(ObjectChangeKind::Deleted, id) => write!(f, "deleted {id}"),
+            ObjectRestoreEvent::Adjusted(id, note) => write!(f, "{id}: {note}"),
+            ObjectRestoreEvent::VolumeAtRisk { name, command } => write!(
                 f,
                 "warning: PersistentVolume {} and its underlying disk are about to be deleted. To \
                  keep the data, rerun with --yes, or run this now: {command}",
                 one_line(name)
             ),
-            Event::VolumeRetained { name } => write!(
+            ObjectRestoreEvent::VolumeRetained { name } => write!(
                 f,
                 "patched PersistentVolume {} to prevent its data from being deleted along with \
                  the namespace",
                 one_line(name)
             ),
-            Event::VolumeNotRetained {
+            ObjectRestoreEvent::VolumeNotRetained {
                 name,
                 command,
                 error,
@@ -86,12 +88,12 @@ impl fmt::Display for Event<'_> {
                 one_line(name),
                 api_error_message(error)
             ),
-            Event::VolumesUnknown { namespace, error } => write!(
+            ObjectRestoreEvent::VolumesUnknown { namespace, error } => write!(
                 f,
                 "cannot check for volumes pending deletion in namespace {namespace}: {}",
                 api_error_message(error)
             ),
-            Event::ScalersUnknown {
+            ObjectRestoreEvent::ScalersUnknown {
                 kind,
                 namespace,
                 error,
@@ -100,24 +102,24 @@ impl fmt::Display for Event<'_> {
                 "cannot check for {kind} objects that scale workloads in namespace {namespace}: {}",
                 api_error_message(error)
             ),
-            Event::ApplicationsUnknown(error) => write!(
+            ObjectRestoreEvent::ApplicationsUnknown(error) => write!(
                 f,
                 "cannot check whether Argo CD manages these objects: {}",
                 api_error_message(error)
             ),
-            Event::HistoryIncomplete(problem) => f.write_str(problem),
-            Event::ManifestsWithoutData => f.write_str(
+            ObjectRestoreEvent::HistoryIncomplete(problem) => f.write_str(problem),
+            ObjectRestoreEvent::ManifestsWithoutData => f.write_str(
                 "warning: applying these PVC manifests will create empty volumes, without the \
                  original data. To recover the data, first run `kubectl lifeboat restore` with \
                  --yes instead of --output",
             ),
-            Event::UndoFileNotSaved(error) => write!(
+            ObjectRestoreEvent::UndoFileNotSaved(error) => write!(
                 f,
                 "warning: cannot save the undo file, so this restore cannot be reverted with \
                  --undo: {}",
                 with_causes(error)
             ),
-            Event::UndoFileNotRemoved(path, error) => {
+            ObjectRestoreEvent::UndoFileNotRemoved(path, error) => {
                 write!(f, "cannot remove {}: {error}", path.display())
             }
         }

@@ -7,21 +7,21 @@ use serde_json::Value;
 pub type HistoryError = Box<dyn std::error::Error + Send + Sync>;
 
 /// A source of past object states. `what` selects objects like the arguments of `kubectl get`.
-pub trait History {
+pub trait ObjectHistory {
     /// Returns objects as they were at a point in time.
     fn get(
         &self,
         what: &[String],
         namespace: Option<&str>,
         when: PointInTime,
-    ) -> impl Future<Output = Result<Found, HistoryError>>;
+    ) -> impl Future<Output = Result<PastObjects, HistoryError>>;
 
     /// Returns all known changes to objects.
     fn log(
         &self,
         what: &[String],
         namespace: Option<&str>,
-    ) -> impl Future<Output = Result<Log, HistoryError>>;
+    ) -> impl Future<Output = Result<ObjectLog, HistoryError>>;
 
     /// Returns the free space in etcd, if known.
     fn free_bytes(&self) -> impl Future<Output = Option<u64>>;
@@ -35,24 +35,24 @@ pub enum PointInTime {
     BeforeDeletion,
 }
 
-/// The result of [`History::get`].
-pub struct Found {
+/// The result of [`ObjectHistory::get`].
+pub struct PastObjects {
     pub objects: Vec<Value>,
     /// Messages about anything that could not be read.
     pub problems: Vec<String>,
 }
 
-/// The result of [`History::log`].
+/// The result of [`ObjectHistory::log`].
 #[derive(Default)]
-pub struct Log {
+pub struct ObjectLog {
     /// The start of the change log.
     pub since: Option<Timestamp>,
     /// The changes, newest first.
-    pub entries: Vec<LogEntry>,
+    pub entries: Vec<ObjectLogEntry>,
 }
 
 /// One change to an object.
-pub struct LogEntry {
+pub struct ObjectLogEntry {
     /// The kind and the name, separated by a space.
     pub name: String,
     pub at: Option<Timestamp>,

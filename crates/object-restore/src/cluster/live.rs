@@ -1,36 +1,36 @@
 //! Reads the live objects that a restore plan depends on.
 
-use super::api::{Api, is_missing};
-use super::error::Error;
-use super::event::{Event, Sink};
-use super::write::status_of;
-use crate::plan::Id;
+use super::api::{DynamicClient, is_not_found};
+use super::error::ObjectRestoreError;
+use super::event::{ObjectRestoreEvent, RestoreEventSink};
+use super::write::http_status;
+use crate::plan::ObjectId;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// How long to wait for a namespace that is still being deleted.
-const NAMESPACE_WITHIN: Duration = Duration::from_secs(60);
-const ASK_AGAIN_AFTER: Duration = Duration::from_secs(1);
+const NAMESPACE_DELETION_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns the live counterparts of `past`, and all PersistentVolumes. Objects that the user may
 /// not read are removed from `past` and reported in the returned messages.
 pub(super) async fn read_live(
-    api: &mut Api,
+    api: &mut DynamicClient,
     past: &mut Vec<Value>,
-    sink: Sink<'_>,
-) -> Result<(BTreeMap<Id, Value>, Vec<String>), Error> {
+    sink: RestoreEventSink<'_>,
+) -> Result<(BTreeMap<ObjectId, Value>, Vec<String>), ObjectRestoreError> {
     let mut live = BTreeMap::new();
     let mut namespaces = BTreeMap::new();
-    let mut forbidden: BTreeMap<String, BTreeSet<Id>> = BTreeMap::new();
+    let mut forbidden: BTreeMap<String, BTreeSet<ObjectId>> = BTreeMap::new();
     for object in &*past {
-        let id = Id::of(object);
+        let id = ObjectId::from_object(object);
         if id.kind == "PersistentVolume" {
             continue;
         }
         if !id.namespace.is_empty() {
             if !namespaces.contains_key(&id.namespace) {
-                let found = namespace(api, &id.namespace).await?;
+                let found = read_settled_namespace(api, &id.namespace).await?;
                 namespaces.insert(id.namespace.clone(), found.is_some());
             }
             if namespaces.get(&id.namespace) == Some(&false) {
@@ -38,16 +38,24 @@ pub(super) async fn read_live(
             }
         }
         match api.get(object).await {
-            Err(error) if status_of(&error) == 403 => {
+            Err(error) if http_status(&error) == 403 => {
                 let ids = forbidden.entry(id.kind.clone()).or_default();
                 ids.insert(id);
             }
             found => {
-                live.extend(found.map_err(Error::read_live)?.map(|found| (id, found)));
+                live.extend(
+                    found
+                        .map_err(ObjectRestoreError::read_live)?
+                        .map(|found| (id, found)),
+                );
             }
         }
     }
-    past.retain(|object| !forbidden.values().any(|ids| ids.contains(&Id::of(object))));
+    past.retain(|object| {
+        !forbidden
+            .values()
+            .any(|ids| ids.contains(&ObjectId::from_object(object)))
+    });
     let forbidden = forbidden.iter().map(|(kind, ids)| {
         let objects = counted_kind(ids.len(), kind);
         format!("{objects} skipped: you do not have read permission")
@@ -59,42 +67,46 @@ pub(super) async fn read_live(
         .await;
     let volumes = match volumes {
         // Many users may edit a ConfigMap but not list PersistentVolumes.
-        Err(error) if status_of(&error) == 403 && !past.iter().any(needs_volumes) => Vec::new(),
-        volumes => volumes.map_err(Error::read_live)?,
+        Err(error) if http_status(&error) == 403 && !past.iter().any(needs_volumes) => Vec::new(),
+        volumes => volumes.map_err(ObjectRestoreError::read_live)?,
     };
     for volume in volumes {
-        live.insert(Id::of(&volume), volume);
+        live.insert(ObjectId::from_object(&volume), volume);
     }
-    let neighbors = add_neighbors(api, past, &namespaces, &mut live, sink).await;
-    neighbors.map_err(Error::read_live)?;
+    let neighbors = add_claims_and_scalers(api, past, &namespaces, &mut live, sink).await;
+    neighbors.map_err(ObjectRestoreError::read_live)?;
     Ok((live, forbidden))
 }
 
 /// Returns whether an object is a volume or may use one.
 fn needs_volumes(object: &Value) -> bool {
-    let id = Id::of(object);
+    let id = ObjectId::from_object(object);
     let has_pods = ["/spec/template", "/spec/jobTemplate", "/spec/containers"];
     ["PersistentVolume", "PersistentVolumeClaim"].contains(&id.kind.as_str())
         || id.is_custom()
         || has_pods.iter().any(|at| object.pointer(at).is_some())
 }
 
-fn named(name: &str) -> Value {
+fn namespace_stub(name: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}})
 }
 
 /// Returns `false` only if the API server confirms that the namespace does not exist.
-pub async fn has_namespace(api: &mut Api, name: &str) -> bool {
-    !matches!(api.get(&named(name)).await, Ok(None))
+pub async fn has_namespace(api: &mut DynamicClient, name: &str) -> bool {
+    !matches!(api.get(&namespace_stub(name)).await, Ok(None))
 }
 
 /// Reads a namespace. If it is terminating, waits for the deletion to finish.
-async fn namespace(api: &mut Api, name: &str) -> Result<Option<Value>, Error> {
-    let wanted = named(name);
-    let deadline = tokio::time::Instant::now() + NAMESPACE_WITHIN;
+async fn read_settled_namespace(
+    api: &mut DynamicClient,
+    name: &str,
+) -> Result<Option<Value>, ObjectRestoreError> {
+    let wanted = namespace_stub(name);
+    let deadline = tokio::time::Instant::now() + NAMESPACE_DELETION_TIMEOUT;
     loop {
         let found = api.get(&wanted).await;
-        let found = found.map_err(|error| Error::ReadNamespace(name.into(), Box::new(error)))?;
+        let found = found
+            .map_err(|error| ObjectRestoreError::ReadNamespace(name.into(), Box::new(error)))?;
         let Some(terminating) = found
             .as_ref()
             .filter(|found| found.pointer("/metadata/deletionTimestamp").is_some())
@@ -111,12 +123,12 @@ async fn namespace(api: &mut Api, name: &str) -> Result<Option<Value>, Error> {
                 .filter(|condition| condition["status"] == "True")
                 .filter_map(|condition| condition["message"].as_str())
                 .collect();
-            return Err(Error::Terminating {
+            return Err(ObjectRestoreError::Terminating {
                 namespace: name.into(),
                 reasons: reasons.join("; "),
             });
         }
-        tokio::time::sleep(ASK_AGAIN_AFTER).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -127,12 +139,12 @@ const SCALERS: [(&str, &str); 2] = [
 ];
 
 /// Adds the PVCs and autoscalers of existing namespaces into which workloads are restored.
-async fn add_neighbors(
-    api: &mut Api,
+async fn add_claims_and_scalers(
+    api: &mut DynamicClient,
     past: &[Value],
     namespaces: &BTreeMap<String, bool>,
-    live: &mut BTreeMap<Id, Value>,
-    sink: Sink<'_>,
+    live: &mut BTreeMap<ObjectId, Value>,
+    sink: RestoreEventSink<'_>,
 ) -> Result<(), kube::Error> {
     let get_workloads: BTreeSet<_> = past
         .iter()
@@ -140,39 +152,43 @@ async fn add_neighbors(
             let has_pods = ["/spec/template", "/spec/jobTemplate", "/spec/containers"];
             has_pods.iter().any(|at| object.pointer(at).is_some())
         })
-        .map(|object| Id::of(object).namespace)
+        .map(|object| ObjectId::from_object(object).namespace)
         .collect();
     for namespace in get_workloads {
         if namespaces.get(&namespace) != Some(&true) {
             continue;
         }
-        let claims = api.list_in(&namespace, "v1", "PersistentVolumeClaim");
+        let claims = api.list_in_namespace(&namespace, "v1", "PersistentVolumeClaim");
         let mut found = claims.await?;
         for (version, kind) in SCALERS {
-            match api.list_in(&namespace, version, kind).await {
+            match api.list_in_namespace(&namespace, version, kind).await {
                 Ok(scalers) => found.extend(scalers),
                 // Many users may edit workloads but not list autoscalers.
-                Err(error) => sink(Event::ScalersUnknown {
+                Err(error) => sink(ObjectRestoreEvent::ScalersUnknown {
                     kind,
                     namespace: &namespace,
                     error: &error,
                 }),
             }
         }
-        live.extend(found.into_iter().map(|object| (Id::of(&object), object)));
+        live.extend(
+            found
+                .into_iter()
+                .map(|object| (ObjectId::from_object(&object), object)),
+        );
     }
     Ok(())
 }
 
 /// Lists Argo CD Applications. Returns an empty list if they cannot be read.
-pub async fn argo_applications(api: &mut Api, sink: Sink<'_>) -> Vec<Value> {
+pub async fn argo_applications(api: &mut DynamicClient, sink: RestoreEventSink<'_>) -> Vec<Value> {
     let (version, kind) = ("argoproj.io/v1alpha1", "Application");
     let all = api.list("/apis/argoproj.io/v1alpha1/applications", version, kind);
     match all.await {
         Ok(all) => all,
         Err(error) => {
-            if !is_missing(&error) {
-                sink(Event::ApplicationsUnknown(&error));
+            if !is_not_found(&error) {
+                sink(ObjectRestoreEvent::ApplicationsUnknown(&error));
             }
             Vec::new()
         }

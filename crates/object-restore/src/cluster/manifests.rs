@@ -1,12 +1,12 @@
 //! Turns the objects of a plan into manifests for a Git repository.
 
-use super::event::{Event, Sink};
-use crate::plan::{Action, Id, Item, Plan, without_old_life};
+use super::event::{ObjectRestoreEvent, RestoreEventSink};
+use crate::plan::{ObjectAction, ObjectId, ObjectRestorePlan, PlanItem, strip_server_fields};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
 /// Removes values that the cluster assigned and would assign afresh to a new object.
-fn without_given(object: &mut Value) {
+fn strip_assigned_values(object: &mut Value) {
     const ANNOTATIONS: [&str; 2] = [
         "deployment.kubernetes.io/revision",
         "kubectl.kubernetes.io/last-applied-configuration",
@@ -27,16 +27,16 @@ fn without_given(object: &mut Value) {
 
 /// An object of the plan, ready for export or omitted from it.
 #[derive(Debug)]
-pub enum Manifest {
+pub enum ExportedManifest {
     Object(Value),
     Skipped {
-        id: Id,
+        id: ObjectId,
         reason: Option<&'static str>,
     },
 }
 
-fn skipped(id: &Id, reason: Option<&'static str>) -> Manifest {
-    Manifest::Skipped {
+fn skipped(id: &ObjectId, reason: Option<&'static str>) -> ExportedManifest {
+    ExportedManifest::Skipped {
         id: id.clone(),
         reason,
     }
@@ -44,17 +44,24 @@ fn skipped(id: &Id, reason: Option<&'static str>) -> Manifest {
 
 /// Builds the manifests from `was`, the original objects. The plan's own objects may be edited, for
 /// example to scale down a database that is waiting for its data.
-pub fn manifests(was: Vec<Value>, plan: &Plan, sink: Sink<'_>) -> Vec<Manifest> {
-    let was = was.into_iter().map(|object| (Id::of(&object), object));
+pub fn export_manifests(
+    was: Vec<Value>,
+    plan: &ObjectRestorePlan,
+    sink: RestoreEventSink<'_>,
+) -> Vec<ExportedManifest> {
+    let was = was
+        .into_iter()
+        .map(|object| (ObjectId::from_object(&object), object));
     let mut was: BTreeMap<_, _> = was.collect();
     let mut all = Vec::new();
-    let is_claim =
-        |item: &Item| item.id.kind == "PersistentVolumeClaim" && item.action == Action::Create;
+    let is_claim = |item: &PlanItem| {
+        item.id.kind == "PersistentVolumeClaim" && item.action == ObjectAction::Create
+    };
     if plan.items.iter().any(is_claim) {
-        sink(Event::ManifestsWithoutData);
+        sink(ObjectRestoreEvent::ManifestsWithoutData);
     }
     for item in &plan.items {
-        if !matches!(item.action, Action::Create | Action::Overwrite) {
+        if !matches!(item.action, ObjectAction::Create | ObjectAction::Overwrite) {
             continue;
         }
         let Some(mut object) = was.remove(&item.id) else {
@@ -82,9 +89,9 @@ pub fn manifests(was: Vec<Value>, plan: &Plan, sink: Sink<'_>) -> Vec<Manifest> 
             ));
             continue;
         }
-        without_old_life(&mut object);
-        without_given(&mut object);
-        all.push(Manifest::Object(object));
+        strip_server_fields(&mut object);
+        strip_assigned_values(&mut object);
+        all.push(ExportedManifest::Object(object));
     }
     all
 }

@@ -1,8 +1,8 @@
 //! Restores objects through the API server, with the user's permissions.
 //!
 //! [`plan_restore`] computes and validates a plan, and [`apply()`] carries it out and writes an
-//! undo file. [`plan_undo`] and [`undo()`] revert it. The caller supplies the [`History`] and
-//! receives each [`Event`].
+//! undo file. [`plan_undo`] and [`undo()`] revert it. The caller supplies the [`ObjectHistory`] and
+//! receives each [`ObjectRestoreEvent`].
 
 mod api;
 mod apply;
@@ -21,16 +21,18 @@ mod validate;
 mod warnings;
 mod write;
 
-pub use api::Api;
-pub use apply::{Outcome, apply};
-pub use changes::Changes;
-pub use error::{Error, UndoFileError};
-pub use event::{Change, Event, Sink};
-pub use history::{Found, History, HistoryError, Log, LogEntry, PointInTime};
+pub use api::DynamicClient;
+pub use apply::{ApplyOutcome, apply};
+pub use changes::ObjectChanges;
+pub use error::{ObjectRestoreError, UndoFileError};
+pub use event::{ObjectChangeKind, ObjectRestoreEvent, RestoreEventSink};
+pub use history::{
+    HistoryError, ObjectHistory, ObjectLog, ObjectLogEntry, PastObjects, PointInTime,
+};
 pub use live::{argo_applications, counted_kind, has_namespace};
-pub use manifests::{Manifest, manifests};
-pub use prepare::{PlanOptions, RestorePlan, plan_restore};
-pub use related::add_claims;
-pub use retain_volumes::retain_volumes_in;
-pub use undo::{UndoOutcome, UndoPlan, irreversible, plan_undo, undo};
-pub use warnings::{Warning, earlier_deletion, too_large};
+pub use manifests::{ExportedManifest, export_manifests};
+pub use prepare::{PlanOptions, ValidatedRestorePlan, plan_restore};
+pub use related::add_custom_resource_data;
+pub use retain_volumes::retain_namespace_volumes;
+pub use undo::{UndoOutcome, UndoPlan, find_irreversible, plan_undo, undo};
+pub use warnings::{RestorePlanWarning, check_earlier_deletion, check_etcd_capacity};

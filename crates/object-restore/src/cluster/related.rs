@@ -1,22 +1,22 @@
 //! Adds related objects from the history to a restore: the claims and Secrets of custom resources,
 //! and the last known state of volumes.
 
-use super::error::Error;
-use super::history::{History, PointInTime};
-use crate::plan::{Id, uses_claim, volumes_in_question};
+use super::error::ObjectRestoreError;
+use super::history::{ObjectHistory, PointInTime};
+use crate::plan::{ObjectId, possibly_retained_volumes, uses_claim};
 use jiff::Timestamp;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Adds the PVCs, volumes and Secrets of custom resources. Without them, an operator would start
 /// with an empty database, or with a new password for the old one.
-pub async fn add_claims(
-    history: &impl History,
+pub async fn add_custom_resource_data(
+    history: &impl ObjectHistory,
     past: &mut Vec<Value>,
     revision: Option<i64>,
     at: Option<Timestamp>,
-) -> Result<(), Error> {
-    let ids: BTreeSet<_> = past.iter().map(Id::of).collect();
+) -> Result<(), ObjectRestoreError> {
+    let ids: BTreeSet<_> = past.iter().map(ObjectId::from_object).collect();
     let namespaces: BTreeSet<_> = ids
         .iter()
         .filter(|id| id.is_custom() && !id.namespace.is_empty())
@@ -40,19 +40,19 @@ pub async fn add_claims(
             }
         };
         let is_owned = |object: &Value| {
-            let id = Id::of(object);
+            let id = ObjectId::from_object(object);
             let owners = object.pointer("/metadata/ownerReferences");
             let owners = owners.and_then(Value::as_array).into_iter().flatten();
-            let mut owners = owners.flat_map(|owner| id.owners(owner));
+            let mut owners = owners.flat_map(|owner| id.owner_candidates(owner));
             owners.any(|owner| ids.contains(&owner))
         };
         // The claims of a StatefulSet have no owner reference.
-        let sets = objects
-            .iter()
-            .filter(|object| Id::of(object).kind == "StatefulSet" && is_owned(object));
+        let sets = objects.iter().filter(|object| {
+            ObjectId::from_object(object).kind == "StatefulSet" && is_owned(object)
+        });
         let sets: Vec<_> = sets.cloned().collect();
         let found = objects.into_iter().filter(|object| {
-            let id = Id::of(object);
+            let id = ObjectId::from_object(object);
             let is_needed = match id.kind.as_str() {
                 "PersistentVolume" => true,
                 "PersistentVolumeClaim" if sets.iter().any(|set| uses_claim(set, &id)) => true,
@@ -68,15 +68,15 @@ pub async fn add_claims(
 /// Gives volumes whose disks may still exist their last known reclaim policy, because an
 /// administrator may have set `Retain` after `at`. Omits a volume whose deletion is not yet in the
 /// change log.
-pub(super) async fn add_last_volumes(
-    history: &impl History,
+pub(super) async fn add_last_volume_states(
+    history: &impl ObjectHistory,
     past: &mut Vec<Value>,
     at: Option<Timestamp>,
-    live: &BTreeMap<Id, Value>,
-) -> Result<(), Error> {
-    let names = volumes_in_question(past, live);
+    live: &BTreeMap<ObjectId, Value>,
+) -> Result<(), ObjectRestoreError> {
+    let names = possibly_retained_volumes(past, live);
     let is_volume = |object: &Value, name: &str| {
-        let id = Id::of(object);
+        let id = ObjectId::from_object(object);
         id.kind == "PersistentVolume" && id.group.is_empty() && id.name == *name
     };
     for name in &names {
@@ -88,7 +88,7 @@ pub(super) async fn add_last_volumes(
     if names.is_empty() {
         return Ok(());
     }
-    let log = history.log(&volumes(&names), None).await?;
+    let log = history.log(&volume_selectors(&names), None).await?;
     let is_in_log = log
         .since
         .is_some_and(|since| at.is_some_and(|at| at >= since));
@@ -125,13 +125,13 @@ pub(super) async fn add_last_volumes(
 }
 
 /// Returns a volume as it was just before its deletion, if known.
-async fn last_state(history: &impl History, name: &String) -> Option<Value> {
-    let what = volumes([name]);
+async fn last_state(history: &impl ObjectHistory, name: &String) -> Option<Value> {
+    let what = volume_selectors([name]);
     let found = history.get(&what, None, PointInTime::BeforeDeletion).await;
     found.ok()?.objects.into_iter().next()
 }
 
-fn volumes<'n>(names: impl IntoIterator<Item = &'n String>) -> Vec<String> {
+fn volume_selectors<'n>(names: impl IntoIterator<Item = &'n String>) -> Vec<String> {
     let names = names.into_iter();
     names
         .map(|name| format!("persistentvolume/{name}"))

@@ -1,23 +1,28 @@
 //! Retains the volumes of a namespace that is still terminating, before their disks are deleted.
 
-use super::api::Api;
-use super::error::Error;
-use super::event::{Event, Sink};
-use crate::plan::{Action, Id, Wishes, plan};
+use super::api::DynamicClient;
+use super::error::ObjectRestoreError;
+use super::event::{ObjectRestoreEvent, RestoreEventSink};
+use crate::plan::{ObjectAction, ObjectId, ObjectRestoreOptions, build_restore_plan};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use text::shell::ShellCommand;
 
-const CLAIM: &str = "PersistentVolumeClaim";
+const CLAIM_KIND: &str = "PersistentVolumeClaim";
 
 /// Returns each volume that is about to be deleted, with the patch that retains its disk.
-async fn endangered(api: &mut Api, past: &[Value]) -> Result<Vec<(Value, Value)>, kube::Error> {
+async fn volumes_at_risk(
+    api: &mut DynamicClient,
+    past: &[Value],
+) -> Result<Vec<(Value, Value)>, kube::Error> {
     let is = |object: &Value, kind: &str| {
-        let id = Id::of(object);
+        let id = ObjectId::from_object(object);
         id.kind == kind && id.group.is_empty()
     };
-    let claims = past.iter().filter(|object| is(object, CLAIM));
-    let namespaces: BTreeSet<_> = claims.map(|claim| Id::of(claim).namespace).collect();
+    let claims = past.iter().filter(|object| is(object, CLAIM_KIND));
+    let namespaces: BTreeSet<_> = claims
+        .map(|claim| ObjectId::from_object(claim).namespace)
+        .collect();
     let mut ending = BTreeSet::new();
     let mut live = BTreeMap::new();
     for name in namespaces {
@@ -27,12 +32,12 @@ async fn endangered(api: &mut Api, past: &[Value]) -> Result<Vec<(Value, Value)>
         let Some(since) = namespace.pointer("/metadata/deletionTimestamp") else {
             continue;
         };
-        for mut claim in api.list_in(&name, "v1", CLAIM).await? {
+        for mut claim in api.list_in_namespace(&name, "v1", CLAIM_KIND).await? {
             // Every claim in a terminating namespace is eventually marked for deletion.
             if let Some(metadata) = claim.get_mut("metadata").and_then(Value::as_object_mut) {
                 metadata.insert("deletionTimestamp".into(), since.clone());
             }
-            live.insert(Id::of(&claim), claim);
+            live.insert(ObjectId::from_object(&claim), claim);
         }
         ending.insert(name);
     }
@@ -41,15 +46,19 @@ async fn endangered(api: &mut Api, past: &[Value]) -> Result<Vec<(Value, Value)>
     }
     let volumes = api.list("/api/v1/persistentvolumes", "v1", "PersistentVolume");
     for volume in volumes.await? {
-        live.insert(Id::of(&volume), volume);
+        live.insert(ObjectId::from_object(&volume), volume);
     }
     let past = past.iter().filter(|object| {
         is(object, "PersistentVolume")
-            || (is(object, CLAIM) && ending.contains(&Id::of(object).namespace))
+            || (is(object, CLAIM_KIND) && ending.contains(&ObjectId::from_object(object).namespace))
     });
-    let plan = plan(past.cloned().collect(), &live, &Wishes::default());
+    let plan = build_restore_plan(
+        past.cloned().collect(),
+        &live,
+        &ObjectRestoreOptions::default(),
+    );
     let patches = plan.items.into_iter().filter_map(|item| match item.action {
-        Action::Patch(patch) if item.id.kind == "PersistentVolume" => {
+        ObjectAction::Patch(patch) if item.id.kind == "PersistentVolume" => {
             Some((live.get(&item.id)?.clone(), patch))
         }
         _ => None,
@@ -59,26 +68,28 @@ async fn endangered(api: &mut Api, past: &[Value]) -> Result<Vec<(Value, Value)>
 
 /// Retains the volumes that are about to be deleted. Without `may_patch`, only reports them.
 pub(super) async fn retain_volumes(
-    api: &mut Api,
+    api: &mut DynamicClient,
     past: &[Value],
     may_patch: bool,
-    sink: Sink<'_>,
-) -> Result<(), Error> {
-    let patches = endangered(api, past).await;
-    for (volume, patch) in patches.map_err(|error| Error::FindVolumes(Box::new(error)))? {
-        let name = Id::of(&volume).name;
+    sink: RestoreEventSink<'_>,
+) -> Result<(), ObjectRestoreError> {
+    let patches = volumes_at_risk(api, past).await;
+    for (volume, patch) in
+        patches.map_err(|error| ObjectRestoreError::FindVolumes(Box::new(error)))?
+    {
+        let name = ObjectId::from_object(&volume).name;
         let command = ShellCommand::new("kubectl patch pv")
             .arg(&name)
             .flag("--type=merge")
             .option("-p", &patch);
         let (name, command) = (name.as_str(), &command);
         if !may_patch {
-            sink(Event::VolumeAtRisk { name, command });
+            sink(ObjectRestoreEvent::VolumeAtRisk { name, command });
             continue;
         }
         match api.patch(&volume, &patch).await {
-            Ok(_) => sink(Event::VolumeRetained { name }),
-            Err(error) => sink(Event::VolumeNotRetained {
+            Ok(_) => sink(ObjectRestoreEvent::VolumeRetained { name }),
+            Err(error) => sink(ObjectRestoreEvent::VolumeNotRetained {
                 name,
                 command,
                 error: &error,
@@ -90,16 +101,16 @@ pub(super) async fn retain_volumes(
 
 /// Retains the volumes of `namespace` if it is terminating. Call this before reading the history,
 /// which can take minutes. Without `may_patch`, only reports the volumes.
-pub async fn retain_volumes_in(
-    api: &mut Api,
+pub async fn retain_namespace_volumes(
+    api: &mut DynamicClient,
     namespace: &str,
     may_patch: bool,
-    sink: Sink<'_>,
-) -> Result<(), Error> {
-    match api.list_in(namespace, "v1", CLAIM).await {
+    sink: RestoreEventSink<'_>,
+) -> Result<(), ObjectRestoreError> {
+    match api.list_in_namespace(namespace, "v1", CLAIM_KIND).await {
         Ok(claims) => retain_volumes(api, &claims, may_patch, sink).await,
         Err(error) => {
-            sink(Event::VolumesUnknown {
+            sink(ObjectRestoreEvent::VolumesUnknown {
                 namespace,
                 error: &error,
             });

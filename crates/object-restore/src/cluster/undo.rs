@@ -1,25 +1,27 @@
 //! Plans and carries out the undo of a restore, reverting only what its undo file records.
 
-use super::api::{Api, How};
-use super::changes::Changes;
-use super::error::Error;
-use super::event::{Change, Event, Sink};
-use super::history::{History, PointInTime};
-use super::undo_file::{self, Undoing, cluster_id};
-use super::write::{TRIES, Written, give_fields_back, status_of};
-use crate::plan::{Action, Done, Id, Plan, needs, undone};
+use super::api::{DynamicClient, WriteMode};
+use super::changes::ObjectChanges;
+use super::error::ObjectRestoreError;
+use super::event::{ObjectChangeKind, ObjectRestoreEvent, RestoreEventSink};
+use super::history::{ObjectHistory, PointInTime};
+use super::undo_file::{self, UndoProgress, cluster_id};
+use super::write::{MAX_ATTEMPTS, WrittenObject, http_status, restore_field_ownership};
+use crate::plan::{
+    ObjectAction, ObjectId, ObjectRestorePlan, UndoRecord, required_objects, undo_change,
+};
 use cluster_client::api_error_message;
 use jiff::Timestamp;
-use kubernetes_objects::difference;
+use kubernetes_objects::diff_fields;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-const KEEPS_PODS: &str = "replica count left unchanged; adjust it with kubectl scale";
+const REPLICAS_UNCHANGED: &str = "replica count left unchanged; adjust it with kubectl scale";
 
 /// An object that the restore modified, with its states before and after.
-struct Changed {
-    done: Done,
+struct PendingRevert {
+    done: UndoRecord,
     before: Value,
     after: Value,
 }
@@ -29,20 +31,20 @@ pub struct UndoPlan {
     /// When the restore was performed.
     pub restored_at: Timestamp,
     /// The objects that the restore created, in reverse order so that dependents are deleted first.
-    pub delete: Vec<Done>,
+    pub delete: Vec<UndoRecord>,
     /// The fields that are reverted in each object.
-    pub changes: Vec<Changes>,
+    pub changes: Vec<ObjectChanges>,
     /// The objects that are left in place, each with the reason.
-    pub stays: Vec<(Id, String)>,
+    pub stays: Vec<(ObjectId, String)>,
     /// The objects that cannot be undone, each with the reason.
-    pub refused: Vec<(Id, String)>,
-    change: Vec<Changed>,
+    pub refused: Vec<(ObjectId, String)>,
+    change: Vec<PendingRevert>,
     undo_file: PathBuf,
 }
 
 impl UndoPlan {
     #[must_use]
-    pub fn reverts(&self) -> usize {
+    pub fn revert_count(&self) -> usize {
         self.change.len()
     }
 }
@@ -53,24 +55,24 @@ pub struct UndoOutcome {
     pub deleted: usize,
     pub reverted: usize,
     /// The objects that were not undone, each with the reason.
-    pub failed: Vec<(Id, String)>,
-    undoing: Undoing,
+    pub failed: Vec<(ObjectId, String)>,
+    undoing: UndoProgress,
 }
 
 impl UndoOutcome {
     /// Marks the undo file as undone, unless some objects failed.
-    pub fn finish(self) -> Result<(), Error> {
+    pub fn finish(self) -> Result<(), ObjectRestoreError> {
         if self.failed.is_empty() {
-            self.undoing.end()?;
+            self.undoing.finish()?;
         }
         Ok(())
     }
 }
 
 /// Merges the records of each object into one that spans the entire restore.
-fn joined(all: Vec<Done>) -> Vec<Done> {
-    let mut joined: Vec<Done> = Vec::new();
-    let mut places: BTreeMap<Id, usize> = BTreeMap::new();
+fn merge_records(all: Vec<UndoRecord>) -> Vec<UndoRecord> {
+    let mut joined: Vec<UndoRecord> = Vec::new();
+    let mut places: BTreeMap<ObjectId, usize> = BTreeMap::new();
     for mut done in all {
         let place = *places.entry(done.id()).or_insert(joined.len());
         match joined.get_mut(place) {
@@ -88,12 +90,12 @@ fn joined(all: Vec<Done>) -> Vec<Done> {
 
 /// Returns the UIDs of all direct and indirect owners of PVCs. Deleting one would cascade to a PVC.
 async fn owners_of_claims(
-    api: &mut Api,
+    api: &mut DynamicClient,
     namespaces: &BTreeSet<String>,
 ) -> Result<BTreeSet<String>, kube::Error> {
     let mut waiting = Vec::new();
     for namespace in namespaces {
-        let claims = api.list_in(namespace, "v1", "PersistentVolumeClaim");
+        let claims = api.list_in_namespace(namespace, "v1", "PersistentVolumeClaim");
         waiting.extend(claims.await?);
     }
     let mut owners = BTreeSet::new();
@@ -119,7 +121,10 @@ async fn owners_of_claims(
 }
 
 /// Maps each object that a remaining workload needs to one such workload.
-async fn used_by_others(api: &mut Api, deleted: &[Done]) -> BTreeMap<Id, Id> {
+async fn used_by_others(
+    api: &mut DynamicClient,
+    deleted: &[UndoRecord],
+) -> BTreeMap<ObjectId, ObjectId> {
     const WORKLOADS: [(&str, &str); 5] = [
         ("apps/v1", "Deployment"),
         ("apps/v1", "StatefulSet"),
@@ -127,7 +132,7 @@ async fn used_by_others(api: &mut Api, deleted: &[Done]) -> BTreeMap<Id, Id> {
         ("batch/v1", "CronJob"),
         ("v1", "Pod"),
     ];
-    let deleted: BTreeSet<_> = deleted.iter().map(Done::id).collect();
+    let deleted: BTreeSet<_> = deleted.iter().map(UndoRecord::id).collect();
     let kinds = ["ConfigMap", "Secret", "ServiceAccount"];
     let needed = deleted
         .iter()
@@ -137,11 +142,11 @@ async fn used_by_others(api: &mut Api, deleted: &[Done]) -> BTreeMap<Id, Id> {
     for namespace in namespaces {
         for (version, kind) in WORKLOADS {
             // Workloads that the user may not read are ignored.
-            let workloads = api.list_in(&namespace, version, kind).await;
+            let workloads = api.list_in_namespace(&namespace, version, kind).await;
             for workload in workloads.unwrap_or_default() {
-                let user = Id::of(&workload);
+                let user = ObjectId::from_object(&workload);
                 if !deleted.contains(&user) {
-                    let needs = needs(&workload).into_iter();
+                    let needs = required_objects(&workload).into_iter();
                     used.extend(needs.map(|id| (id, user.clone())));
                 }
             }
@@ -152,15 +157,19 @@ async fn used_by_others(api: &mut Api, deleted: &[Done]) -> BTreeMap<Id, Id> {
 
 /// Decides whether to delete, revert or keep each restored object.
 async fn classify(
-    history: &impl History,
-    api: &mut Api,
-    done: Vec<Done>,
-    sink: Sink<'_>,
-) -> Result<UndoPlan, Error> {
+    history: &impl ObjectHistory,
+    api: &mut DynamicClient,
+    done: Vec<UndoRecord>,
+    sink: RestoreEventSink<'_>,
+) -> Result<UndoPlan, ObjectRestoreError> {
     let mut plan = UndoPlan::default();
     let mut live = BTreeMap::new();
     for one in &done {
-        if let Some(found) = api.get(&one.object).await.map_err(Error::read_live)? {
+        if let Some(found) = api
+            .get(&one.object)
+            .await
+            .map_err(ObjectRestoreError::read_live)?
+        {
             live.insert(one.id(), found);
         }
     }
@@ -169,10 +178,10 @@ async fn classify(
     let namespaces = namespaces.filter(|name| !name.is_empty()).collect();
     let with_claims = owners_of_claims(api, &namespaces)
         .await
-        .map_err(Error::read_live)?;
+        .map_err(ObjectRestoreError::read_live)?;
     let mut changed = Vec::new();
     // A remaining workload may depend on anything that was restored into its namespace.
-    let mut staying: BTreeMap<String, Id> = BTreeMap::new();
+    let mut staying: BTreeMap<String, ObjectId> = BTreeMap::new();
     for one in done.into_iter().rev() {
         let id = one.id();
         let Some(now) = live.get(&id) else {
@@ -182,7 +191,7 @@ async fn classify(
             continue;
         };
         let is_made = one.before.is_none() && one.after.is_some();
-        let holds = one.holds_more();
+        let holds = one.reason_not_to_delete();
         if id.kind == "PersistentVolume" || (is_made && holds.is_some() && !id.is_custom()) {
             plan.stays.push((id, holds.unwrap_or_default().into()));
             continue;
@@ -192,7 +201,7 @@ async fn classify(
         }
         let uid = now.pointer("/metadata/uid").and_then(Value::as_str);
         let has_claims = uid.is_some_and(|uid| with_claims.contains(uid));
-        match (one.check(now), holds) {
+        match (one.check_undoable(now), holds) {
             (Err(reason), _) => plan.refused.push((id.clone(), reason.to_string())),
             _ if !is_made => {
                 changed.push(one);
@@ -208,7 +217,7 @@ async fn classify(
                 continue;
             }
         }
-        if one.needs_others() {
+        if one.may_have_dependencies() {
             staying.insert(id.namespace.clone(), id);
         }
     }
@@ -227,17 +236,17 @@ async fn classify(
             None => plan.delete.push(one),
         }
     }
-    let states = |version: &dyn Fn(&Done) -> Option<i64>| -> BTreeMap<Id, i64> {
+    let states = |version: &dyn Fn(&UndoRecord) -> Option<i64>| -> BTreeMap<ObjectId, i64> {
         let all = changed.iter();
         all.filter_map(|one| Some((one.id(), version(one)?)))
             .collect()
     };
-    let mut before = logged(history, states(&|one| one.before), sink).await?;
-    let mut after = logged(history, states(&|one| one.after), sink).await?;
+    let mut before = find_logged_versions(history, states(&|one| one.before), sink).await?;
+    let mut after = find_logged_versions(history, states(&|one| one.after), sink).await?;
     for done in changed {
         let id = done.id();
         match (before.remove(&id), after.remove(&id)) {
-            (Some(before), Some(after)) => plan.change.push(Changed {
+            (Some(before), Some(after)) => plan.change.push(PendingRevert {
                 done,
                 before,
                 after,
@@ -255,16 +264,16 @@ async fn classify(
 }
 
 /// Looks up each object in the change log at the given `resourceVersion`.
-async fn logged(
-    history: &impl History,
-    mut open: BTreeMap<Id, i64>,
-    sink: Sink<'_>,
-) -> Result<BTreeMap<Id, Value>, Error> {
+async fn find_logged_versions(
+    history: &impl ObjectHistory,
+    mut open: BTreeMap<ObjectId, i64>,
+    sink: RestoreEventSink<'_>,
+) -> Result<BTreeMap<ObjectId, Value>, ObjectRestoreError> {
     let mut found = BTreeMap::new();
     // One query usually suffices: most objects are unchanged at the highest of these revisions.
     while let Some(revision) = open.values().max().copied() {
-        for object in states(history, &open, revision, sink).await? {
-            let id = Id::of(&object);
+        for object in objects_at_revision(history, &open, revision, sink).await? {
+            let id = ObjectId::from_object(&object);
             let version = object.pointer("/metadata/resourceVersion");
             let version = version.and_then(Value::as_str);
             let wanted = open.get(&id).map(ToString::to_string);
@@ -280,32 +289,32 @@ async fn logged(
 
 /// Returns the objects that the plan overwrites and that an undo could not revert, because the
 /// change log excludes them or lacks their current version.
-pub async fn irreversible(
-    history: &impl History,
-    plan: &Plan,
-    live: &BTreeMap<Id, Value>,
-    sink: Sink<'_>,
-) -> Result<Vec<Id>, Error> {
+pub async fn find_irreversible(
+    history: &impl ObjectHistory,
+    plan: &ObjectRestorePlan,
+    live: &BTreeMap<ObjectId, Value>,
+    sink: RestoreEventSink<'_>,
+) -> Result<Vec<ObjectId>, ObjectRestoreError> {
     let changed = plan
         .items
         .iter()
-        .filter(|item| item.action == Action::Overwrite);
+        .filter(|item| item.action == ObjectAction::Overwrite);
     let versions = changed.filter_map(|item| {
         let version = live.get(&item.id)?.pointer("/metadata/resourceVersion")?;
         Some((item.id.clone(), version.as_str()?.parse().ok()?))
     });
     let versions: BTreeMap<_, _> = versions.collect();
-    let known = logged(history, versions.clone(), sink).await?;
+    let known = find_logged_versions(history, versions.clone(), sink).await?;
     let missing = versions.into_keys().filter(|id| !known.contains_key(id));
     Ok(missing.collect())
 }
 
-async fn states(
-    history: &impl History,
-    wanted: &BTreeMap<Id, i64>,
+async fn objects_at_revision(
+    history: &impl ObjectHistory,
+    wanted: &BTreeMap<ObjectId, i64>,
     revision: i64,
-    sink: Sink<'_>,
-) -> Result<Vec<Value>, Error> {
+    sink: RestoreEventSink<'_>,
+) -> Result<Vec<Value>, ObjectRestoreError> {
     let mut names: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for id in wanted.keys() {
         let names = names.entry(&id.namespace).or_default();
@@ -321,7 +330,7 @@ async fn states(
         problems.extend(found.problems);
     }
     for problem in &problems {
-        sink(Event::HistoryIncomplete(problem));
+        sink(ObjectRestoreEvent::HistoryIncomplete(problem));
     }
     Ok(objects)
 }
@@ -329,26 +338,30 @@ async fn states(
 /// Plans the undo of the restore that `undo_file` records, by default the last one in this cluster.
 /// `address` is the URL of the API server.
 pub async fn plan_undo(
-    api: &mut Api,
-    history: &impl History,
+    api: &mut DynamicClient,
+    history: &impl ObjectHistory,
     undo_file: Option<&Path>,
     address: &str,
-    sink: Sink<'_>,
-) -> Result<UndoPlan, Error> {
+    sink: RestoreEventSink<'_>,
+) -> Result<UndoPlan, ObjectRestoreError> {
     let cluster = cluster_id(api, address).await;
     let (path, header, done) = undo_file::find(undo_file, &cluster)?;
-    let mut plan = classify(history, api, joined(done), sink).await?;
+    let mut plan = classify(history, api, merge_records(done), sink).await?;
     (plan.undo_file, plan.restored_at) = (path, header.at);
     for one in std::mem::take(&mut plan.change) {
         let id = one.done.id();
-        if let Some(live) = api.get(&one.done.object).await.map_err(Error::read_live)? {
-            let goes = undone(&one.before, &one.after, &live);
+        if let Some(live) = api
+            .get(&one.done.object)
+            .await
+            .map_err(ObjectRestoreError::read_live)?
+        {
+            let goes = undo_change(&one.before, &one.after, &live);
             let replicas = |of: &Value| of.pointer("/spec/replicas").cloned();
             let reason = if goes != live {
                 None
             } else if replicas(&one.before) != replicas(&live) {
-                Some(KEEPS_PODS)
-            } else if undone(&one.after, &one.before, &live) == live {
+                Some(REPLICAS_UNCHANGED)
+            } else if undo_change(&one.after, &one.before, &live) == live {
                 // The object has neither the restored values nor the earlier ones.
                 Some("modified by a later restore; undo that restore first")
             } else {
@@ -358,9 +371,9 @@ pub async fn plan_undo(
                 plan.refused.push((id, reason.into()));
                 continue;
             }
-            plan.changes.push(Changes {
+            plan.changes.push(ObjectChanges {
                 id,
-                fields: difference(&live, &goes),
+                fields: diff_fields(&live, &goes),
                 kept: Vec::new(),
             });
         }
@@ -370,26 +383,30 @@ pub async fn plan_undo(
 }
 
 /// Carries out an undo plan. Call [`UndoOutcome::finish`] afterward.
-pub async fn undo(api: &mut Api, plan: UndoPlan, sink: Sink<'_>) -> Result<UndoOutcome, Error> {
-    let mut undoing = Undoing::begin(&plan.undo_file)?;
+pub async fn undo(
+    api: &mut DynamicClient,
+    plan: UndoPlan,
+    sink: RestoreEventSink<'_>,
+) -> Result<UndoOutcome, ObjectRestoreError> {
+    let mut undoing = UndoProgress::open(&plan.undo_file)?;
     let (mut counts, mut problems) = ([0, 0], plan.refused);
     let changes = plan.change.iter().map(|one| (&one.done, Some(one)));
     let deletions = plan.delete.iter().map(|one| (one, None));
     for (done, change) in changes.chain(deletions) {
         let what = match change {
-            Some(change) => change_back(api, change).await,
+            Some(change) => revert_change(api, change).await,
             None => delete(api, done).await,
         };
         match what {
             Ok(Ok(())) => {
                 let [deleted, changed] = &mut counts;
                 let (count, did) = match change {
-                    Some(_) => (changed, Change::Reverted),
-                    None => (deleted, Change::Deleted),
+                    Some(_) => (changed, ObjectChangeKind::Reverted),
+                    None => (deleted, ObjectChangeKind::Deleted),
                 };
                 *count += 1;
-                sink(Event::Changed(did, &done.id()));
-                undoing.is_back(done)?;
+                sink(ObjectRestoreEvent::Changed(did, &done.id()));
+                undoing.record_undone(done)?;
             }
             Ok(Err(reason)) => problems.push((done.id(), reason)),
             Err(error) => problems.push((done.id(), api_error_message(&error))),
@@ -405,19 +422,22 @@ pub async fn undo(api: &mut Api, plan: UndoPlan, sink: Sink<'_>) -> Result<UndoO
 }
 
 /// Deletes a restored object, retrying on conflicts. The inner error is the reason for keeping it.
-async fn delete(api: &mut Api, done: &Done) -> Result<Result<(), String>, kube::Error> {
+async fn delete(
+    api: &mut DynamicClient,
+    done: &UndoRecord,
+) -> Result<Result<(), String>, kube::Error> {
     let mut tries = 0;
     loop {
         let Some(live) = api.get(&done.object).await? else {
             return Ok(Ok(()));
         };
-        if let Err(reason) = done.check(&live) {
+        if let Err(reason) = done.check_undoable(&live) {
             return Ok(Err(reason.to_string()));
         }
         tries += 1;
         match api.delete(&live).await {
-            Err(error) if status_of(&error) == 404 => return Ok(Ok(())),
-            Err(error) if status_of(&error) == 409 && tries < TRIES => {}
+            Err(error) if http_status(&error) == 404 => return Ok(Ok(())),
+            Err(error) if http_status(&error) == 409 && tries < MAX_ATTEMPTS => {}
             deleted => return deleted.map(Ok),
         }
     }
@@ -425,8 +445,8 @@ async fn delete(api: &mut Api, done: &Done) -> Result<Result<(), String>, kube::
 
 /// Restores the field managers of a fully reverted object, so that an earlier restore can be undone
 /// too.
-async fn restore_writers(
-    api: &mut Api,
+async fn reset_managed_fields(
+    api: &mut DynamicClient,
     object: &Value,
     fields: Option<&Vec<Value>>,
 ) -> Result<(), kube::Error> {
@@ -435,46 +455,49 @@ async fn restore_writers(
     let patch = json!({"metadata": {"managedFields": fields, "resourceVersion": version}});
     match api.patch(object, &patch).await {
         // Another client has modified the object in the meantime.
-        Err(error) if status_of(&error) == 409 => Ok(()),
+        Err(error) if http_status(&error) == 409 => Ok(()),
         patched => patched.map(|_| ()),
     }
 }
 
 /// Reverts a modified object. The inner error is the reason why it was not reverted.
-async fn change_back(api: &mut Api, change: &Changed) -> Result<Result<(), String>, kube::Error> {
+async fn revert_change(
+    api: &mut DynamicClient,
+    change: &PendingRevert,
+) -> Result<Result<(), String>, kube::Error> {
     let mut tries = 0;
     loop {
         let Some(live) = api.get(&change.done.object).await? else {
             return Ok(Err("no longer exists".into()));
         };
-        if let Err(reason) = change.done.check(&live) {
+        if let Err(reason) = change.done.check_undoable(&live) {
             return Ok(Err(reason.to_string()));
         }
-        let object = undone(&change.before, &change.after, &live);
+        let object = undo_change(&change.before, &change.after, &live);
         if object == live {
             let replicas = |of: &Value| of.pointer("/spec/replicas").cloned();
             return Ok(match replicas(&change.before) == replicas(&live) {
                 true => Ok(()),
-                false => Err(KEEPS_PODS.into()),
+                false => Err(REPLICAS_UNCHANGED.into()),
             });
         }
         tries += 1;
-        match api.replace(&object, How::Write).await {
-            Err(error) if status_of(&error) == 409 && tries < TRIES => {}
+        match api.replace(&object, WriteMode::Write).await {
+            Err(error) if http_status(&error) == 409 && tries < MAX_ATTEMPTS => {}
             Err(error) => return Err(error),
             Ok(object) => {
                 let fields = change.before.pointer("/metadata/managedFields");
                 let fields = fields.and_then(Value::as_array);
-                if change.done.is_last(&live) {
-                    return restore_writers(api, &object, fields).await.map(Ok);
+                if change.done.is_latest_write(&live) {
+                    return reset_managed_fields(api, &object, fields).await.map(Ok);
                 }
-                let mut written = Written {
+                let mut written = WrittenObject {
                     object,
                     before: None,
                     notes: Vec::new(),
                 };
                 let fields = fields.map_or(&[][..], Vec::as_slice);
-                give_fields_back(api, fields, &mut written).await;
+                restore_field_ownership(api, fields, &mut written).await;
                 return Ok(Ok(()));
             }
         }

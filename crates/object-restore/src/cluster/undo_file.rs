@@ -2,10 +2,10 @@
 //!
 //! They omit object contents, which may be secret. An undo reads those from the change log.
 
-use super::api::Api;
+use super::api::DynamicClient;
 use super::error::UndoFileError;
-use super::event::{Event, Sink};
-use crate::plan::Done;
+use super::event::{ObjectRestoreEvent, RestoreEventSink};
+use crate::plan::UndoRecord;
 use disk::regular_file::read_small;
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -17,17 +17,17 @@ use std::path::{Path, PathBuf};
 
 type Result<T> = std::result::Result<T, UndoFileError>;
 
-const ENDING: &str = "jsonl";
+const FILE_EXTENSION: &str = "jsonl";
 /// Enough for a restore of 100,000 objects.
 const MAX_BYTES: u64 = 256 << 20;
 /// An undo file is useless without the change log, which covers a week.
-const KEPT: SignedDuration = SignedDuration::from_hours(8 * 24);
+const RETENTION: SignedDuration = SignedDuration::from_hours(8 * 24);
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-enum Line {
-    Begun(Header),
-    Done(Done),
+enum UndoFileLine {
+    Begun(UndoFileHeader),
+    Done(UndoRecord),
     /// An object that `--undo` has reverted or deleted.
     Back(Value),
     /// The entire restore was undone at this time.
@@ -35,7 +35,7 @@ enum Line {
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct Header {
+pub(super) struct UndoFileHeader {
     /// The UID of `kube-system`, or the API server's URL if the user may not read that namespace.
     pub(super) cluster: String,
     /// The API server's URL, in case the user who runs the undo may not read `kube-system`.
@@ -44,47 +44,47 @@ pub(super) struct Header {
     pub(super) at: Timestamp,
 }
 
-impl Header {
-    fn is_of(&self, cluster: &str) -> bool {
+impl UndoFileHeader {
+    fn matches_cluster(&self, cluster: &str) -> bool {
         [&self.cluster, &self.address].contains(&&cluster.to_string())
     }
 }
 
-pub(super) struct UndoFile<'s> {
+pub(super) struct UndoFileWriter<'s> {
     file: Option<File>,
-    sink: Sink<'s>,
+    sink: RestoreEventSink<'s>,
 }
 
-impl<'s> UndoFile<'s> {
+impl<'s> UndoFileWriter<'s> {
     /// Creates an undo file. A failure is only a warning, because a full local disk must not block
     /// the restore of a lost namespace.
-    pub(super) fn begin(header: Header, sink: Sink<'s>) -> Self {
+    pub(super) fn begin(header: UndoFileHeader, sink: RestoreEventSink<'s>) -> Self {
         let at = header.at;
-        let file = dir().and_then(|dir| {
+        let file = undo_dir().and_then(|dir| {
             remove_old(&dir, at, sink);
             create(&dir, at)
         });
-        let mut undo_file = UndoFile {
+        let mut undo_file = UndoFileWriter {
             file: file
-                .map_err(|problem| sink(Event::UndoFileNotSaved(&problem)))
+                .map_err(|problem| sink(ObjectRestoreEvent::UndoFileNotSaved(&problem)))
                 .ok(),
             sink,
         };
-        undo_file.write(&Line::Begun(header));
+        undo_file.write(&UndoFileLine::Begun(header));
         undo_file
     }
 
-    pub(super) fn add(&mut self, done: Done) {
+    pub(super) fn add(&mut self, done: UndoRecord) {
         if done.has_changed() {
-            self.write(&Line::Done(done));
+            self.write(&UndoFileLine::Done(done));
         }
     }
 
-    fn write(&mut self, line: &Line) {
+    fn write(&mut self, line: &UndoFileLine) {
         let Some(file) = &mut self.file else { return };
         let text = serde_json::to_string(line).unwrap_or_default() + "\n";
         if let Err(error) = file.write_all(text.as_bytes()) {
-            (self.sink)(Event::UndoFileNotSaved(&error.into()));
+            (self.sink)(ObjectRestoreEvent::UndoFileNotSaved(&error.into()));
             self.file = None;
         }
     }
@@ -95,7 +95,7 @@ impl<'s> UndoFile<'s> {
 }
 
 /// Identifies the cluster by the UID of `kube-system`, or by `address` if the user may not read it.
-pub(super) async fn cluster_id(api: &mut Api, address: &str) -> String {
+pub(super) async fn cluster_id(api: &mut DynamicClient, address: &str) -> String {
     let system =
         json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "kube-system"}});
     let system = api.get(&system).await.unwrap_or_default();
@@ -105,7 +105,7 @@ pub(super) async fn cluster_id(api: &mut Api, address: &str) -> String {
 }
 
 /// Wraps an I/O error as "cannot ACTION PATH".
-fn cannot(action: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> UndoFileError {
+fn file_error(action: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> UndoFileError {
     let path = path.to_path_buf();
     move |source| UndoFileError::File {
         action,
@@ -115,7 +115,7 @@ fn cannot(action: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> U
 }
 
 /// Returns the directory for undo files, following the XDG Base Directory Specification.
-fn dir() -> Result<PathBuf> {
+fn undo_dir() -> Result<PathBuf> {
     let set = |name: &str| std::env::var_os(name).map(PathBuf::from);
     let state = set("XDG_STATE_HOME").filter(|dir| dir.is_absolute());
     let state = state.or_else(|| Some(set("HOME")?.join(".local/state")));
@@ -125,34 +125,38 @@ fn dir() -> Result<PathBuf> {
 
 fn create(dir: &Path, at: Timestamp) -> Result<File> {
     let made = DirBuilder::new().recursive(true).mode(0o700).create(dir);
-    made.map_err(cannot("create", dir))?;
+    made.map_err(file_error("create", dir))?;
     let name = at.strftime("%Y-%m-%d_%H%M%S.%3f");
-    let path = dir.join(format!("{name}.{ENDING}"));
+    let path = dir.join(format!("{name}.{FILE_EXTENSION}"));
     let mut options = OpenOptions::new();
     let file = options.append(true).create_new(true).mode(0o600);
     let file = file.open(&path);
-    file.map_err(cannot("create", &path))
+    file.map_err(file_error("create", &path))
 }
 
-fn remove_old(dir: &Path, now: Timestamp, sink: Sink<'_>) {
-    for path in all(dir).unwrap_or_default() {
-        let is_old = read(&path).is_ok_and(|(header, ..)| now.duration_since(header.at) > KEPT);
+fn remove_old(dir: &Path, now: Timestamp, sink: RestoreEventSink<'_>) {
+    for path in list_undo_files(dir).unwrap_or_default() {
+        let is_old =
+            read(&path).is_ok_and(|(header, ..)| now.duration_since(header.at) > RETENTION);
         if is_old && let Err(error) = std::fs::remove_file(&path) {
-            sink(Event::UndoFileNotRemoved(&path, &error));
+            sink(ObjectRestoreEvent::UndoFileNotRemoved(&path, &error));
         }
     }
 }
 
 /// Lists the undo files, newest first.
-fn all(dir: &Path) -> Result<Vec<PathBuf>> {
+fn list_undo_files(dir: &Path) -> Result<Vec<PathBuf>> {
     let entries = match dir.read_dir() {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries.map_err(cannot("read", dir))?,
+        entries => entries.map_err(file_error("read", dir))?,
     };
     let mut all = Vec::new();
     for entry in entries {
         let path = entry?.path();
-        if path.extension().is_some_and(|ending| ending == ENDING) {
+        if path
+            .extension()
+            .is_some_and(|ending| ending == FILE_EXTENSION)
+        {
             all.push(path);
         }
     }
@@ -162,37 +166,40 @@ fn all(dir: &Path) -> Result<Vec<PathBuf>> {
 }
 
 /// The header, the writes not yet undone (in order), and the time when the undo completed.
-type Content = (Header, Vec<Done>, Option<Timestamp>);
+type UndoFileContent = (UndoFileHeader, Vec<UndoRecord>, Option<Timestamp>);
 
-fn read(path: &Path) -> Result<Content> {
+fn read(path: &Path) -> Result<UndoFileContent> {
     let content = read_small(path, MAX_BYTES);
-    let content = content.map_err(cannot("read", path))?;
+    let content = content.map_err(file_error("read", path))?;
     let lines = content.split(|byte| *byte == b'\n');
     // A killed process may have left a partial line.
-    let mut lines = lines.filter_map(|line| serde_json::from_slice::<Line>(line).ok());
-    let Some(Line::Begun(header)) = lines.next() else {
+    let mut lines = lines.filter_map(|line| serde_json::from_slice::<UndoFileLine>(line).ok());
+    let Some(UndoFileLine::Begun(header)) = lines.next() else {
         return Err(UndoFileError::Invalid(path.into()));
     };
     let (mut all, mut undone) = (Vec::new(), None);
     for line in lines {
         match line {
-            Line::Done(done) => all.push(done),
-            Line::Back(object) => all.retain(|done: &Done| done.object != object),
-            Line::Undone(at) => undone = Some(at),
-            Line::Begun(_) => {}
+            UndoFileLine::Done(done) => all.push(done),
+            UndoFileLine::Back(object) => all.retain(|done: &UndoRecord| done.object != object),
+            UndoFileLine::Undone(at) => undone = Some(at),
+            UndoFileLine::Begun(_) => {}
         }
     }
     Ok((header, all, undone))
 }
 
 /// Reads the undo file that the user specified, or else the newest one for this cluster.
-pub(super) fn find(named: Option<&Path>, cluster: &str) -> Result<(PathBuf, Header, Vec<Done>)> {
+pub(super) fn find(
+    named: Option<&Path>,
+    cluster: &str,
+) -> Result<(PathBuf, UndoFileHeader, Vec<UndoRecord>)> {
     let found = match named {
         Some(path) => Some((path.to_path_buf(), read(path)?)),
-        None => newest_of(&dir()?, cluster)?,
+        None => find_newest(&undo_dir()?, cluster)?,
     };
     let (path, (header, done, undone)) = found.ok_or(UndoFileError::NotFound)?;
-    if !header.is_of(cluster) {
+    if !header.matches_cluster(cluster) {
         return Err(UndoFileError::OtherCluster(path));
     }
     if let Some(at) = undone {
@@ -206,11 +213,11 @@ pub(super) fn find(named: Option<&Path>, cluster: &str) -> Result<(PathBuf, Head
 
 /// Finds the newest undo file for `cluster`. Fails on an unreadable file, which might be that one:
 /// falling back to an older file would undo the wrong restore.
-fn newest_of(dir: &Path, cluster: &str) -> Result<Option<(PathBuf, Content)>> {
-    for path in all(dir)? {
+fn find_newest(dir: &Path, cluster: &str) -> Result<Option<(PathBuf, UndoFileContent)>> {
+    for path in list_undo_files(dir)? {
         let content = read(&path).map_err(|error| UndoFileError::LastUnknown(Box::new(error)))?;
         let (header, done, undone) = &content;
-        if header.is_of(cluster) && (undone.is_some() || !done.is_empty()) {
+        if header.matches_cluster(cluster) && (undone.is_some() || !done.is_empty()) {
             return Ok(Some((path, content)));
         }
     }
@@ -220,34 +227,34 @@ fn newest_of(dir: &Path, cluster: &str) -> Result<Option<(PathBuf, Content)>> {
 /// Records the progress of an undo, so that the next `--undo` neither repeats it nor moves on to an
 /// earlier restore.
 #[derive(Debug)]
-pub(super) struct Undoing {
+pub(super) struct UndoProgress {
     file: File,
     path: PathBuf,
 }
 
-impl Undoing {
-    pub(super) fn begin(path: &Path) -> Result<Self> {
+impl UndoProgress {
+    pub(super) fn open(path: &Path) -> Result<Self> {
         let file = OpenOptions::new().append(true).open(path);
-        let mut file = file.map_err(cannot("write to", path))?;
+        let mut file = file.map_err(file_error("write to", path))?;
         // Terminate any partial line that a killed process left.
         file.write_all(b"\n")?;
         let path = path.to_path_buf();
-        Ok(Undoing { file, path })
+        Ok(UndoProgress { file, path })
     }
 
-    pub(super) fn is_back(&mut self, done: &Done) -> Result<()> {
-        self.write(&Line::Back(done.object.clone()))
+    pub(super) fn record_undone(&mut self, done: &UndoRecord) -> Result<()> {
+        self.write(&UndoFileLine::Back(done.object.clone()))
     }
 
-    pub(super) fn end(mut self) -> Result<()> {
-        self.write(&Line::Undone(Timestamp::now()))
+    pub(super) fn finish(mut self) -> Result<()> {
+        self.write(&UndoFileLine::Undone(Timestamp::now()))
     }
 
-    fn write(&mut self, line: &Line) -> Result<()> {
+    fn write(&mut self, line: &UndoFileLine) -> Result<()> {
         let text = serde_json::to_string(line).map_err(std::io::Error::from)? + "\n";
         self.file
             .write_all(text.as_bytes())
-            .map_err(cannot("record undo progress in", &self.path))
+            .map_err(file_error("record undo progress in", &self.path))
     }
 }
 
@@ -256,22 +263,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_undo_file_is_read_also_after_a_run_that_was_killed() {
+    fn truncated_undo_file_is_readable() {
         let dir = tempfile::tempdir().unwrap();
         let at: Timestamp = "2026-12-20T10:00:00.123Z".parse().unwrap();
-        let header = Header {
+        let header = UndoFileHeader {
             cluster: "a".into(),
             address: "https://a".into(),
             at,
         };
-        let mut undo_file = UndoFile {
+        let mut undo_file = UndoFileWriter {
             file: Some(create(dir.path(), at).unwrap()),
             sink: &|_| {},
         };
-        undo_file.write(&Line::Begun(header));
+        undo_file.write(&UndoFileLine::Begun(header));
         let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "web"}});
-        undo_file.add(Done::of(None, &object));
-        let paths = all(dir.path()).unwrap();
+        undo_file.add(UndoRecord::new(None, &object));
+        let paths = list_undo_files(dir.path()).unwrap();
         std::fs::OpenOptions::new()
             .append(true)
             .open(&paths[0])
@@ -283,17 +290,17 @@ mod tests {
         assert!(find(Some(&paths[0]), "b").is_err());
         assert!(find(Some(&paths[0]), "https://a").is_ok());
         let (path, ..) = find(Some(&paths[0]), "a").unwrap();
-        let mut undoing = Undoing::begin(&path).unwrap();
-        undoing.is_back(&done[0]).unwrap();
+        let mut undoing = UndoProgress::open(&path).unwrap();
+        undoing.record_undone(&done[0]).unwrap();
         assert!(read(&path).unwrap().1.is_empty());
-        undoing.end().unwrap();
+        undoing.finish().unwrap();
         let again = find(Some(&paths[0]), "a").unwrap_err().to_string();
         assert!(again.contains("already undone"), "{again}");
         remove_old(
             dir.path(),
-            at + KEPT + SignedDuration::from_secs(1),
+            at + RETENTION + SignedDuration::from_secs(1),
             &|_| {},
         );
-        assert!(all(dir.path()).unwrap().is_empty());
+        assert!(list_undo_files(dir.path()).unwrap().is_empty());
     }
 }

@@ -1,17 +1,17 @@
 //! Validates a restore plan with server-side dry runs.
 
-use super::api::Api;
-use super::changes::Changes;
+use super::api::DynamicClient;
+use super::changes::ObjectChanges;
 use super::write;
-use crate::plan::{Action, Id, Plan, needs};
+use crate::plan::{ObjectAction, ObjectId, ObjectRestorePlan, required_objects};
 use cluster_client::api_error_message;
-use kubernetes_objects::{FieldChange, difference};
+use kubernetes_objects::{FieldChange, diff_fields};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use text::shell::{ShellCommand, quote};
 
 /// Warns if a `CronJob` is unsuspended, because it then catches up on its last missed run.
-fn missed_run(changes: &Changes) -> Option<String> {
+fn missed_run_warning(changes: &ObjectChanges) -> Option<String> {
     let goes_on = |change: &FieldChange| {
         change.field == "spec.suspend" && change.to != Some(Value::Bool(true))
     };
@@ -26,20 +26,19 @@ fn missed_run(changes: &Changes) -> Option<String> {
 /// Dry-runs the plan. Returns the number of objects that cannot be validated because their
 /// namespace or kind does not exist yet, and the changes to existing objects.
 pub(super) async fn validate(
-    api: &mut Api,
-    plan: &mut Plan,
-    live: &BTreeMap<Id, Value>,
-) -> (usize, Vec<Changes>) {
+    api: &mut DynamicClient,
+    plan: &mut ObjectRestorePlan,
+    live: &BTreeMap<ObjectId, Value>,
+) -> (usize, Vec<ObjectChanges>) {
     let comes: Vec<_> = plan
         .items
         .iter()
-        .filter(|item| item.id.kind == "Namespace" && item.action == Action::Create)
+        .filter(|item| item.id.kind == "Namespace" && item.action == ObjectAction::Create)
         .map(|item| item.id.name.clone())
         .collect();
-    let crds = plan
-        .items
-        .iter()
-        .filter(|item| item.id.kind == "CustomResourceDefinition" && item.action == Action::Create);
+    let crds = plan.items.iter().filter(|item| {
+        item.id.kind == "CustomResourceDefinition" && item.action == ObjectAction::Create
+    });
     let types = crds.filter_map(|crd| {
         let text = |at: &str| Some(crd.object.pointer(at)?.as_str()?.to_string());
         Some((text("/spec/group")?, text("/spec/names/kind")?))
@@ -49,30 +48,30 @@ pub(super) async fn validate(
     for item in &mut plan.items {
         let own_type = (item.id.group.clone(), item.id.kind.clone());
         if comes.contains(&item.id.namespace) || types.contains(&own_type) {
-            unchecked += usize::from(item.action == Action::Create);
+            unchecked += usize::from(item.action == ObjectAction::Create);
             continue;
         }
         let checked = match (&item.action, live.get(&item.id)) {
-            (Action::Create, _) => {
+            (ObjectAction::Create, _) => {
                 let written = write::create(api, &item.object, true).await;
                 written.map(|written| item.notes.extend(written.notes))
             }
-            (Action::Overwrite, Some(old)) => {
+            (ObjectAction::Overwrite, Some(old)) => {
                 let written = write::overwrite(api, &plan.overwriting, item, old, true).await;
                 written.map(|(written, merged)| {
-                    let changes = Changes {
+                    let changes = ObjectChanges {
                         id: item.id.clone(),
-                        fields: difference(old, &written.object),
+                        fields: diff_fields(old, &written.object),
                         kept: merged.kept,
                     };
                     item.notes.extend(written.notes);
                     match changes.fields.is_empty() {
                         true if item.notes.is_empty() => {
-                            item.action = Action::LeaveOut("unchanged".into());
+                            item.action = ObjectAction::LeaveOut("unchanged".into());
                         }
-                        true => item.action = Action::LeaveOut(item.notes.join("; ")),
+                        true => item.action = ObjectAction::LeaveOut(item.notes.join("; ")),
                         false => {
-                            item.notes.extend(missed_run(&changes));
+                            item.notes.extend(missed_run_warning(&changes));
                             item.notes.push(changes.summary());
                             all.push(changes);
                         }
@@ -89,21 +88,21 @@ pub(super) async fn validate(
                 .push(format!("rejected by the API server: {message}"));
         }
     }
-    name_missing(api, plan).await;
+    warn_about_missing_dependencies(api, plan).await;
     (unchecked, all)
 }
 
 /// Warns about objects that a workload's pods need but that neither exist nor are in the plan.
-async fn name_missing(api: &mut Api, plan: &mut Plan) {
+async fn warn_about_missing_dependencies(api: &mut DynamicClient, plan: &mut ObjectRestorePlan) {
     // An object that the plan skips either exists or is recreated by a controller.
     let planned: BTreeSet<_> = plan.items.iter().map(|item| item.id.clone()).collect();
-    let mut known: BTreeMap<Id, bool> = BTreeMap::new();
+    let mut known: BTreeMap<ObjectId, bool> = BTreeMap::new();
     for item in &mut plan.items {
-        if !matches!(item.action, Action::Create | Action::Overwrite) {
+        if !matches!(item.action, ObjectAction::Create | ObjectAction::Overwrite) {
             continue;
         }
         let mut missing = Vec::new();
-        for id in needs(&item.object) {
+        for id in required_objects(&item.object) {
             // Every namespace eventually gets a `default` ServiceAccount.
             if planned.contains(&id) || id.name == "default" {
                 continue;

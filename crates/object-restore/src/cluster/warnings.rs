@@ -1,7 +1,7 @@
 //! Finds reasons why a restore may be incomplete or may not fit into etcd.
 
-use super::history::History;
-use crate::plan::{Action, Id, Plan};
+use super::history::ObjectHistory;
+use crate::plan::{ObjectAction, ObjectId, ObjectRestorePlan};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -11,7 +11,7 @@ use text::shell::ShellCommand;
 
 /// Something that the user should know before applying a plan.
 #[derive(Debug)]
-pub enum Warning {
+pub enum RestorePlanWarning {
     /// The namespace was also deleted just after `before`.
     DeletedBefore {
         namespace: String,
@@ -29,11 +29,11 @@ pub enum Warning {
     },
 }
 
-impl fmt::Display for Warning {
+impl fmt::Display for RestorePlanWarning {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let restore = ShellCommand::new("kubectl lifeboat restore");
         match self {
-            Warning::DeletedBefore { namespace, before } => write!(
+            RestorePlanWarning::DeletedBefore { namespace, before } => write!(
                 f,
                 "namespace {namespace} was deleted more than once, so this plan may not include \
                  all of its original objects. To restore it as it was before the earlier \
@@ -42,7 +42,7 @@ impl fmt::Display for Warning {
                     .arg(format!("namespace/{namespace}"))
                     .option("--at", before)
             ),
-            Warning::EmptiedBefore {
+            RestorePlanWarning::EmptiedBefore {
                 namespace,
                 deletions,
                 kinds,
@@ -55,7 +55,7 @@ impl fmt::Display for Warning {
                     .arg(Vec::from_iter(kinds.iter().cloned()).join(","))
                     .option("-n", namespace)
             ),
-            Warning::TooLarge { bytes, free_bytes } => write!(
+            RestorePlanWarning::TooLarge { bytes, free_bytes } => write!(
                 f,
                 "warning: restoring these objects requires about {}, but etcd has only {} \
                  available and will reject all writes once it is full. Restore fewer objects, or \
@@ -69,11 +69,11 @@ impl fmt::Display for Warning {
 
 /// Warns if the namespace was deleted, recreated and deleted again, because the first deletion may
 /// have removed more objects.
-pub async fn earlier_deletion(
-    history: &impl History,
+pub async fn check_earlier_deletion(
+    history: &impl ObjectHistory,
     name: &str,
     at: Timestamp,
-) -> Option<Warning> {
+) -> Option<RestorePlanWarning> {
     let log = history
         .log(&[format!("namespace/{name}")], None)
         .await
@@ -96,31 +96,34 @@ pub async fn earlier_deletion(
     let before = earlier.next()?;
     let before = before.checked_sub(SignedDuration::from_secs(1)).ok()?;
     let namespace = name.into();
-    Some(Warning::DeletedBefore { namespace, before })
+    Some(RestorePlanWarning::DeletedBefore { namespace, before })
 }
 
 /// Warns if objects were deleted shortly before their namespace, because the restore omits them.
-pub(super) async fn emptied_before(
-    history: &impl History,
+pub(super) async fn check_emptied_namespace(
+    history: &impl ObjectHistory,
     name: &str,
     at: Timestamp,
     past: &[Value],
-) -> Option<Warning> {
-    const WITHIN: SignedDuration = SignedDuration::from_hours(1);
+) -> Option<RestorePlanWarning> {
+    const LOOKBACK: SignedDuration = SignedDuration::from_hours(1);
     const KINDS: &str =
         "deployments,statefulsets,daemonsets,services,configmaps,secrets,persistentvolumeclaims";
     let log = history.log(&[KINDS.into()], Some(name)).await.ok()?;
-    let names: BTreeSet<_> = past.iter().map(|one| Id::of(one).name).collect();
+    let names: BTreeSet<_> = past
+        .iter()
+        .map(|one| ObjectId::from_object(one).name)
+        .collect();
     let deleted = log.entries.iter().filter(|event| event.what == "deleted");
     let deleted = deleted.filter_map(|event| {
         let ago = at.duration_since(event.at?);
         let (kind, place) = event.name.split_once(' ')?;
         let object = place.rsplit('/').next()?;
-        let is_near = (SignedDuration::ZERO..WITHIN).contains(&ago);
+        let is_near = (SignedDuration::ZERO..LOOKBACK).contains(&ago);
         (is_near && !names.contains(object)).then(|| kind.to_string())
     });
     let deleted: Vec<_> = deleted.collect();
-    (!deleted.is_empty()).then(|| Warning::EmptiedBefore {
+    (!deleted.is_empty()).then(|| RestorePlanWarning::EmptiedBefore {
         namespace: name.into(),
         deletions: deleted.len(),
         kinds: deleted.into_iter().collect(),
@@ -128,17 +131,20 @@ pub(super) async fn emptied_before(
 }
 
 /// Warns if the new objects would fill etcd, which then rejects all writes.
-pub async fn too_large(history: &impl History, plan: &Plan) -> Option<Warning> {
+pub async fn check_etcd_capacity(
+    history: &impl ObjectHistory,
+    plan: &ObjectRestorePlan,
+) -> Option<RestorePlanWarning> {
     /// Anything smaller nearly always fits, and the query is slow.
     const MIN_BYTES: u64 = 1 << 20;
     let new = plan
         .items
         .iter()
-        .filter(|item| item.action == Action::Create);
+        .filter(|item| item.action == ObjectAction::Create);
     let bytes: u64 = new.map(|item| item.object.to_string().len() as u64).sum();
     if bytes < MIN_BYTES {
         return None;
     }
     let free_bytes = history.free_bytes().await?;
-    (bytes > free_bytes).then_some(Warning::TooLarge { bytes, free_bytes })
+    (bytes > free_bytes).then_some(RestorePlanWarning::TooLarge { bytes, free_bytes })
 }

@@ -1,14 +1,16 @@
 //! Creates or overwrites one object, optionally as a server-side dry run.
 
-use super::api::{Api, FIELD_MANAGER, How};
-use crate::plan::{Item, Merged, Overwriting, given_back, without_taken};
+use super::api::{DynamicClient, FIELD_MANAGER, WriteMode};
+use crate::plan::{
+    OverwritePolicy, PlanItem, RevertedObject, drop_conflicting_allocation, reassign_applied_fields,
+};
 use cluster_client::api_error_message;
 use serde_json::{Value, json};
 
 /// The limit on attempts when a write conflicts with a controller's.
-pub(super) const TRIES: usize = 12;
+pub(super) const MAX_ATTEMPTS: usize = 12;
 
-pub(super) struct Written {
+pub(super) struct WrittenObject {
     /// The object as the API server returned it.
     pub(super) object: Value,
     pub(super) before: Option<Value>,
@@ -16,14 +18,14 @@ pub(super) struct Written {
     pub(super) notes: Vec<String>,
 }
 
-pub(super) fn status_of(error: &kube::Error) -> u16 {
+pub(super) fn http_status(error: &kube::Error) -> u16 {
     match error {
         kube::Error::Api(status) => status.code,
         _ => 0,
     }
 }
 
-fn refused_fields(error: &kube::Error) -> Vec<String> {
+fn rejected_fields(error: &kube::Error) -> Vec<String> {
     let kube::Error::Api(status) = error else {
         return Vec::new();
     };
@@ -48,16 +50,16 @@ fn unknown_fields(error: &kube::Error) -> Option<String> {
 /// Creates or replaces an object. If a Service's IPs or ports are taken, retries without them so
 /// that new ones are allocated.
 async fn write(
-    api: &mut Api,
+    api: &mut DynamicClient,
     object: &Value,
     live: Option<&Value>,
     is_dry: bool,
-) -> Result<Written, kube::Error> {
+) -> Result<WrittenObject, kube::Error> {
     let mut object = object.clone();
     let mut notes = Vec::new();
     let mut how = match is_dry {
-        true => How::TryStrictly,
-        false => How::Write,
+        true => WriteMode::TryStrictly,
+        false => WriteMode::Write,
     };
     loop {
         let written = match live {
@@ -66,7 +68,7 @@ async fn write(
         };
         let error = match written {
             Ok(object) => {
-                return Ok(Written {
+                return Ok(WrittenObject {
                     object,
                     before: live.cloned(),
                     notes,
@@ -74,15 +76,17 @@ async fn write(
             }
             Err(error) => error,
         };
-        if let Some(fields) = unknown_fields(&error).filter(|_| how == How::TryStrictly) {
-            how = How::Try;
+        if let Some(fields) = unknown_fields(&error).filter(|_| how == WriteMode::TryStrictly) {
+            how = WriteMode::Try;
             notes.push(format!(
                 "warning: fields not in the current schema will be dropped: {fields}. To \
                  keep them, first install a version of the CRD that defines them"
             ));
             continue;
         }
-        let Some((other, note)) = without_taken(&object, &refused_fields(&error), live) else {
+        let Some((other, note)) =
+            drop_conflicting_allocation(&object, &rejected_fields(&error), live)
+        else {
             return Err(error);
         };
         object = other;
@@ -91,35 +95,40 @@ async fn write(
 }
 
 pub(super) async fn create(
-    api: &mut Api,
+    api: &mut DynamicClient,
     object: &Value,
     is_dry: bool,
-) -> Result<Written, kube::Error> {
+) -> Result<WrittenObject, kube::Error> {
     write(api, object, None, is_dry).await
 }
 
 pub(super) async fn overwrite(
-    api: &mut Api,
-    overwriting: &Overwriting,
-    item: &Item,
+    api: &mut DynamicClient,
+    overwriting: &OverwritePolicy,
+    item: &PlanItem,
     live: &Value,
     is_dry: bool,
-) -> Result<(Written, Merged), kube::Error> {
-    let merged = overwriting.merged(&item.object, &item.managed_fields, live);
+) -> Result<(WrittenObject, RevertedObject), kube::Error> {
+    let merged = overwriting.revert_object(&item.object, &item.managed_fields, live);
     let mut written = write(api, &merged.object, Some(live), is_dry).await?;
     if !is_dry {
-        give_fields_back(api, &item.managed_fields, &mut written).await;
+        restore_field_ownership(api, &item.managed_fields, &mut written).await;
     }
     Ok((written, merged))
 }
 
 /// Returns field ownership to the previous managers. The content is already restored, so a failure
 /// only adds a note.
-pub(super) async fn give_fields_back(api: &mut Api, old_fields: &[Value], written: &mut Written) {
-    for _ in 0..TRIES {
+pub(super) async fn restore_field_ownership(
+    api: &mut DynamicClient,
+    old_fields: &[Value],
+    written: &mut WrittenObject,
+) {
+    for _ in 0..MAX_ATTEMPTS {
         let fields = written.object.pointer("/metadata/managedFields");
         let fields = fields.and_then(Value::as_array);
-        let given = fields.and_then(|fields| given_back(old_fields, fields, FIELD_MANAGER));
+        let given =
+            fields.and_then(|fields| reassign_applied_fields(old_fields, fields, FIELD_MANAGER));
         let Some(fields) = given else { return };
         let version = written.object.pointer("/metadata/resourceVersion");
         let patch = json!({"metadata": {"managedFields": fields, "resourceVersion": version}});
@@ -128,7 +137,7 @@ pub(super) async fn give_fields_back(api: &mut Api, old_fields: &[Value], writte
                 written.object = object;
                 return;
             }
-            Err(error) if status_of(&error) == 409 => match api.get(&written.object).await {
+            Err(error) if http_status(&error) == 409 => match api.get(&written.object).await {
                 Ok(Some(object)) => written.object = object,
                 _ => return,
             },

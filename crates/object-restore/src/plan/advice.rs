@@ -1,12 +1,12 @@
 //! Builds the hints that a restore plan shows next to an object.
 
-use super::item::Item;
-use crate::plan::object_id::Id;
+use super::item::PlanItem;
+use crate::plan::object_id::ObjectId;
 use std::collections::BTreeSet;
 use text::shell::ShellCommand;
 
 /// Explains that restoring a CRD does not restore the custom resources deleted with it.
-pub(super) fn objects_of_crd(item: &Item) -> Option<String> {
+pub(super) fn crd_contents_hint(item: &PlanItem) -> Option<String> {
     let names = item.object.pointer("/spec/names/plural");
     let is_crd = item
         .id
@@ -21,7 +21,7 @@ pub(super) fn objects_of_crd(item: &Item) -> Option<String> {
 }
 
 /// Warns that a controller issues a new token for a service account token Secret.
-pub(super) fn new_token(item: &Item) -> Option<String> {
+pub(super) fn new_token_warning(item: &PlanItem) -> Option<String> {
     let is_token = item.object.get("type")? == "kubernetes.io/service-account-token";
     is_token.then(|| {
         "warning: a new token will be issued; update any clients that use the old one".into()
@@ -29,7 +29,7 @@ pub(super) fn new_token(item: &Item) -> Option<String> {
 }
 
 /// Explains how to restore the contents of a namespace that would be restored empty.
-pub(super) fn objects_of_namespace(item: &Item, ids: &BTreeSet<Id>) -> Option<String> {
+pub(super) fn namespace_contents_hint(item: &PlanItem, ids: &BTreeSet<ObjectId>) -> Option<String> {
     let name = &item.id.name;
     let is_empty = item.id.is("", "Namespace") && !ids.iter().any(|id| id.namespace == *name);
     is_empty.then(|| {
@@ -41,7 +41,7 @@ pub(super) fn objects_of_namespace(item: &Item, ids: &BTreeSet<Id>) -> Option<St
 }
 
 /// Returns the command that restores an object that is skipped by default.
-pub(super) fn included(id: &Id) -> String {
+pub(super) fn include_command(id: &ObjectId) -> String {
     let namespace = Some(&id.namespace).filter(|namespace| !namespace.is_empty());
     ShellCommand::new("kubectl lifeboat restore")
         .arg(id)
@@ -51,7 +51,7 @@ pub(super) fn included(id: &Id) -> String {
         .into()
 }
 
-pub(super) fn paused(end: &str) -> String {
+pub(super) fn autoscaling_paused_hint(end: &str) -> String {
     format!(
         "autoscaling will be paused to keep the workload from starting without its data. Once the \
          data is restored, resume autoscaling with: {end}"

@@ -1,26 +1,33 @@
 //! Builds the restore plan, deciding for each object whether to create, change or skip it.
 
-use super::advice::{included, new_token, objects_of_crd, objects_of_namespace, paused};
-use super::existing::{CHANGED_BY, Overwriting};
-use super::item::{Action, Item, item_of};
-use super::metadata::clean;
-use super::named_volumes::named_volumes;
-use super::order::step;
-use super::volumes::{Volume, Volumes, is_being_deleted, keep_binding, prepare_claim, used_claim};
+use super::advice::{
+    autoscaling_paused_hint, crd_contents_hint, include_command, namespace_contents_hint,
+    new_token_warning,
+};
+use super::existing::{MODIFIED_BY_PREFIX, OverwritePolicy};
+use super::item::{ObjectAction, PlanItem, new_plan_item};
+use super::metadata::strip_metadata;
+use super::named_volumes::plan_named_volumes;
+use super::order::creation_rank;
+use super::volumes::{
+    VolumeInventory, VolumeOutcome, first_used_claim, is_being_deleted, keep_binding, prepare_claim,
+};
 use super::{kinds, operators, scalers};
-use crate::plan::database_bootstrap::without_restore;
-use crate::plan::object_id::{Id, text};
-use crate::plan::options::Wishes;
-use crate::plan::paused_workloads::{Held, Start, moved, scalers_of};
+use crate::plan::database_bootstrap::remove_bootstrap_source;
+use crate::plan::object_id::{ObjectId, str_at};
+use crate::plan::options::ObjectRestoreOptions;
+use crate::plan::paused_workloads::{
+    UnavailableClaims, WorkloadStart, autoscalers_to_pause, rebound_claims,
+};
 use crate::plan::{one_shot_requests, skipped};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Plan {
+pub struct ObjectRestorePlan {
     /// Items in the order in which they are applied.
-    pub items: Vec<Item>,
-    pub overwriting: Overwriting,
+    pub items: Vec<PlanItem>,
+    pub overwriting: OverwritePolicy,
 }
 
 /// Plans the restore of `past`, the objects at the restore point plus the PersistentVolumes of
@@ -29,130 +36,137 @@ pub struct Plan {
 /// `live` holds those of them that currently exist, all PersistentVolumes, and the autoscalers in
 /// their namespaces.
 #[must_use]
-pub fn plan(past: Vec<Value>, live: &BTreeMap<Id, Value>, wishes: &Wishes) -> Plan {
+pub fn build_restore_plan(
+    past: Vec<Value>,
+    live: &BTreeMap<ObjectId, Value>,
+    wishes: &ObjectRestoreOptions,
+) -> ObjectRestorePlan {
     let (volumes, mut past): (Vec<_>, Vec<_>) = past
         .into_iter()
-        .partition(|object| Id::of(object).is("", "PersistentVolume"));
+        .partition(|object| ObjectId::from_object(object).is("", "PersistentVolume"));
     let of_now = live.iter().filter(|(id, _)| id.is("", "PersistentVolume"));
-    let volumes = Volumes::new(of_now.map(|(_, volume)| volume), volumes.iter());
+    let volumes = VolumeInventory::new(of_now.map(|(_, volume)| volume), volumes.iter());
     past.sort_by_cached_key(|object| {
-        let id = Id::of(object);
-        (step(&id), id)
+        let id = ObjectId::from_object(object);
+        (creation_rank(&id), id)
     });
-    let ids: BTreeSet<_> = past.iter().map(Id::of).collect();
-    let comes_back = |id: &Id| ids.contains(id) || live.contains_key(id);
+    let ids: BTreeSet<_> = past.iter().map(ObjectId::from_object).collect();
+    let comes_back = |id: &ObjectId| ids.contains(id) || live.contains_key(id);
     let selecting: BTreeSet<_> = past
         .iter()
         .chain(live.values())
         .filter(|object| {
-            Id::of(object).is("", "Service") && object.pointer("/spec/selector").is_some()
+            ObjectId::from_object(object).is("", "Service")
+                && object.pointer("/spec/selector").is_some()
         })
         .map(|service| {
-            let id = Id::of(service);
+            let id = ObjectId::from_object(service);
             (id.namespace, id.name)
         })
         .collect();
-    let has_selector = |id: &Id| selecting.contains(&(id.namespace.clone(), id.name.clone()));
-    let mut fates = fates(&past, live, &volumes, wishes);
-    let held = Held::new(&fates, live, &volumes);
-    let mut waiting = operators::waiting(&past, live, &held.without_data(), wishes);
-    let with_workloads = owners_of_workloads(&past);
-    let moved = moved(&past, live);
+    let has_selector = |id: &ObjectId| selecting.contains(&(id.namespace.clone(), id.name.clone()));
+    let mut fates = decide_volume_outcomes(&past, live, &volumes, wishes);
+    let held = UnavailableClaims::new(&fates, live, &volumes);
+    let mut waiting = operators::blocked_by_missing_data(&past, live, &held.without_data(), wishes);
+    let with_workloads = workload_owners(&past);
+    let moved = rebound_claims(&past, live);
     let mut stopped = BTreeSet::new();
-    let mut plan = Plan {
-        overwriting: Overwriting::new(past.iter().chain(live.values()), wishes),
-        ..Plan::default()
+    let mut plan = ObjectRestorePlan {
+        overwriting: OverwritePolicy::new(past.iter().chain(live.values()), wishes),
+        ..ObjectRestorePlan::default()
     };
     for mut object in past {
-        let id = Id::of(&object);
+        let id = ObjectId::from_object(&object);
         let now = live.get(&id);
-        let is_live = |id: &Id| live.contains_key(id);
-        let others = skipped::Others {
+        let is_live = |id: &ObjectId| live.contains_key(id);
+        let others = skipped::ObjectLookups {
             has_service_selector: &has_selector,
             comes_back: &comes_back,
             is_live: &is_live,
         };
-        let reason = skipped::reason(&object, &id, wishes, &others);
-        let is_request = one_shot_requests::is_request(&object, &id, with_workloads.contains(&id));
+        let reason = skipped::reason_to_skip(&object, &id, wishes, &others);
+        let is_request = one_shot_requests::is_one_shot(&object, &id, with_workloads.contains(&id));
         let mut notes = Vec::new();
         let action = match (reason, now) {
-            (Some(reason), _) => Action::LeaveOut(reason.into()),
+            (Some(reason), _) => ObjectAction::LeaveOut(reason.into()),
             (None, now)
                 if is_request && !wishes.includes(&id) && (now.is_none() || wishes.overwrite) =>
             {
                 notes.push(format!(
                     "one-off task that would run again if restored. To restore it anyway, run: {}",
-                    included(&id)
+                    include_command(&id)
                 ));
-                Action::LeaveOut("would run again".into())
+                ObjectAction::LeaveOut("would run again".into())
             }
             (None, now) => match (fates.get(&id), waiting.remove(&id), now) {
-                (Some(Volume::Waits { reason, .. }), _, _) => {
+                (Some(VolumeOutcome::Waits { reason, .. }), _, _) => {
                     notes.push(reason.clone());
-                    Action::LeaveOut("data must be recovered manually".into())
+                    ObjectAction::LeaveOut("data must be recovered manually".into())
                 }
-                (_, Some(reason), _) => Action::LeaveOut(reason),
-                (_, None, None) => Action::Create,
+                (_, Some(reason), _) => ObjectAction::LeaveOut(reason),
+                (_, None, None) => ObjectAction::Create,
                 (_, None, Some(found)) if is_being_deleted(found) => {
                     notes.push(
                         "still terminating; wait for the deletion to finish, then run this \
                          command again"
                             .into(),
                     );
-                    Action::LeaveOut("still terminating".into())
+                    ObjectAction::LeaveOut("still terminating".into())
                 }
                 (_, None, Some(_))
                     if wishes.overwrite
                         && !wishes.whole
-                        && used_claim(&object, &id, &moved).is_some() =>
+                        && first_used_claim(&object, &id, &moved).is_some() =>
                 {
-                    let claim = used_claim(&object, &id, &moved).unwrap_or_default();
+                    let claim = first_used_claim(&object, &id, &moved).unwrap_or_default();
                     notes.push(format!(
                         "PVC {claim} is now bound to a different volume, which may not contain \
                          the original data. Check that volume, then update the workload manually \
                          or use --overwrite=all"
                     ));
-                    Action::LeaveOut("now uses a different volume".into())
+                    ObjectAction::LeaveOut("now uses a different volume".into())
                 }
                 (_, None, Some(found))
-                    if wishes.overwrite && held.more_pods(&object, found, &id).is_some() =>
+                    if wishes.overwrite && held.scale_up_blocker(&object, found, &id).is_some() =>
                 {
-                    notes.extend(held.more_pods(&object, found, &id));
-                    Action::LeaveOut("volume data is missing".into())
+                    notes.extend(held.scale_up_blocker(&object, found, &id));
+                    ObjectAction::LeaveOut("volume data is missing".into())
                 }
                 (_, None, Some(account)) if id.is("", "ServiceAccount") && !wishes.overwrite => {
-                    let patch = kinds::account_patch(&object);
-                    match kinds::has(account, &patch) {
-                        true => Action::LeaveOut("unchanged".into()),
-                        false => Action::Patch(patch),
+                    let patch = kinds::service_account_patch(&object);
+                    match kinds::contains_patch(account, &patch) {
+                        true => ObjectAction::LeaveOut("unchanged".into()),
+                        false => ObjectAction::Patch(patch),
                     }
                 }
                 (_, None, Some(found)) => {
-                    let stays = plan.overwriting.reason_to_stay(&object, found, wishes);
-                    let by_programs = stays.iter().filter(|why| why.starts_with(CHANGED_BY));
+                    let stays = plan.overwriting.reason_to_skip(&object, found, wishes);
+                    let by_programs = stays
+                        .iter()
+                        .filter(|why| why.starts_with(MODIFIED_BY_PREFIX));
                     notes.extend(by_programs.filter(|_| wishes.overwrite).map(|why| {
                         format!("{why}. To revert those changes too, use --overwrite=all")
                     }));
-                    stays.map_or(Action::Overwrite, Action::LeaveOut)
+                    stays.map_or(ObjectAction::Overwrite, ObjectAction::LeaveOut)
                 }
             },
         };
         let is_claim = id.is("", "PersistentVolumeClaim");
         notes.extend(
             now.filter(|_| is_claim)
-                .and_then(|now| volumes.lost_of(&object, now)),
+                .and_then(|now| volumes.data_loss_warning(&object, now)),
         );
-        let taken = clean(&mut object);
+        let taken = strip_metadata(&mut object);
         if now.is_none() {
-            kinds::prepare(&mut object, &id, !taken.owners.is_empty());
+            kinds::prepare_for_create(&mut object, &id, !taken.owners.is_empty());
         }
-        let mut item = Item {
+        let mut item = PlanItem {
             action,
             object,
             notes,
             is_empty_volume: false,
             managed_fields: taken.managed_fields,
-            owners: match operators::adopts(&id, &taken.owners) {
+            owners: match operators::adopts_only_unowned(&id, &taken.owners) {
                 true => Vec::new(),
                 false => taken.owners,
             },
@@ -160,21 +174,21 @@ pub fn plan(past: Vec<Value>, live: &BTreeMap<Id, Value>, wishes: &Wishes) -> Pl
             id,
         };
         match item.action {
-            Action::Create => {
-                item.notes.extend(objects_of_crd(&item));
-                item.notes.extend(new_token(&item));
-                item.notes.extend(objects_of_namespace(&item, &ids));
-                let restores = without_restore(&mut item.object, &item.id);
+            ObjectAction::Create => {
+                item.notes.extend(crd_contents_hint(&item));
+                item.notes.extend(new_token_warning(&item));
+                item.notes.extend(namespace_contents_hint(&item, &ids));
+                let restores = remove_bootstrap_source(&mut item.object, &item.id);
                 item.notes.extend(restores);
                 if let Some((status, note)) =
-                    operators::pause(&mut item.object, &item.id, taken.status.as_ref())
+                    operators::pause_kafka(&mut item.object, &item.id, taken.status.as_ref())
                 {
                     item.status = Some(status);
                     item.notes.push(note);
                 }
-                start_later(&mut item, &held, wishes, live, &mut plan, &mut stopped);
+                defer_start(&mut item, &held, wishes, live, &mut plan, &mut stopped);
             }
-            Action::Overwrite if item.id.is("", "PersistentVolumeClaim") => {
+            ObjectAction::Overwrite if item.id.is("", "PersistentVolumeClaim") => {
                 if let Some(now) = now {
                     keep_binding(&mut item.object, now);
                 }
@@ -183,40 +197,43 @@ pub fn plan(past: Vec<Value>, live: &BTreeMap<Id, Value>, wishes: &Wishes) -> Pl
         }
         let keeps_status = wishes.with_status && item.id.is_custom();
         item.status = taken.status.filter(|_| keeps_status).or(item.status);
-        if matches!(item.action, Action::Create | Action::Overwrite)
-            && scalers::target(&item.object, &item.id).is_some_and(|one| stopped.contains(&one))
-            && let Some((patch, end)) = scalers::hold(&item.object, &item.id)
+        if matches!(item.action, ObjectAction::Create | ObjectAction::Overwrite)
+            && scalers::scale_target(&item.object, &item.id)
+                .is_some_and(|one| stopped.contains(&one))
+            && let Some((patch, end)) = scalers::pause_patch(&item.object, &item.id)
         {
-            scalers::add(&mut item.object, &patch);
-            item.notes.push(paused(&end));
+            scalers::merge_into(&mut item.object, &patch);
+            item.notes.push(autoscaling_paused_hint(&end));
         }
         if let Some(volume) = fates.remove(&item.id) {
-            take_volume(&mut item, volume, &mut plan);
+            apply_volume_outcome(&mut item, volume, &mut plan);
         }
         plan.items.push(item);
     }
-    let named = named_volumes(wishes, &volumes, &plan.items);
+    let named = plan_named_volumes(wishes, &volumes, &plan.items);
     plan.items.extend(named);
     plan
 }
 
 /// Decides what happens to the volume of each claim.
-fn fates(
+fn decide_volume_outcomes(
     past: &[Value],
-    live: &BTreeMap<Id, Value>,
-    volumes: &Volumes<'_>,
-    wishes: &Wishes,
-) -> BTreeMap<Id, Volume> {
-    let claims = past.iter().map(|object| (Id::of(object), object));
+    live: &BTreeMap<ObjectId, Value>,
+    volumes: &VolumeInventory<'_>,
+    wishes: &ObjectRestoreOptions,
+) -> BTreeMap<ObjectId, VolumeOutcome> {
+    let claims = past
+        .iter()
+        .map(|object| (ObjectId::from_object(object), object));
     let claims = claims.filter(|(id, _)| id.is("", "PersistentVolumeClaim"));
-    let fate = |(id, claim): (Id, &Value)| {
+    let fate = |(id, claim): (ObjectId, &Value)| {
         let now = live.get(&id);
-        let fate = match volumes.of(claim, now) {
+        let fate = match volumes.outcome_for_claim(claim, now) {
             // `--include` never gives up a disk that can still be saved.
-            Volume::Waits {
+            VolumeOutcome::Waits {
                 endangered: None, ..
             } if now.is_none() && wishes.includes(&id) => {
-                Volume::Empty("requested with --include".into())
+                VolumeOutcome::Empty("requested with --include".into())
             }
             fate => fate,
         };
@@ -226,8 +243,8 @@ fn fates(
 }
 
 /// Returns the owners of long-running workloads and Services.
-fn owners_of_workloads(past: &[Value]) -> BTreeSet<Id> {
-    let lasts = |id: &Id| {
+fn workload_owners(past: &[Value]) -> BTreeSet<ObjectId> {
+    let lasts = |id: &ObjectId| {
         let kinds = [
             "Deployment",
             "StatefulSet",
@@ -237,36 +254,38 @@ fn owners_of_workloads(past: &[Value]) -> BTreeSet<Id> {
         ];
         kinds.contains(&id.kind.as_str())
     };
-    let workloads = past.iter().map(|object| (Id::of(object), object));
+    let workloads = past
+        .iter()
+        .map(|object| (ObjectId::from_object(object), object));
     let owners = workloads
         .filter(|(id, _)| lasts(id))
         .flat_map(|(id, object)| {
             let references = object.pointer("/metadata/ownerReferences");
             let references = references.and_then(Value::as_array).into_iter().flatten();
             references
-                .flat_map(|reference| id.owners(reference))
+                .flat_map(|reference| id.owner_candidates(reference))
                 .collect::<Vec<_>>()
         });
     owners.collect()
 }
 
 /// Pauses a workload whose data is missing, and any autoscalers that would start it.
-fn start_later(
-    item: &mut Item,
-    held: &Held,
-    wishes: &Wishes,
-    live: &BTreeMap<Id, Value>,
-    plan: &mut Plan,
-    stopped: &mut BTreeSet<Id>,
+fn defer_start(
+    item: &mut PlanItem,
+    held: &UnavailableClaims,
+    wishes: &ObjectRestoreOptions,
+    live: &BTreeMap<ObjectId, Value>,
+    plan: &mut ObjectRestorePlan,
+    stopped: &mut BTreeSet<ObjectId>,
 ) {
-    match held.stop(&mut item.object, &item.id, wishes) {
-        Start::Now => {}
-        Start::Never(reason) => item.action = Action::LeaveOut(reason),
-        Start::Later(note) => {
+    match held.stop_if_data_missing(&mut item.object, &item.id, wishes) {
+        WorkloadStart::Now => {}
+        WorkloadStart::Never(reason) => item.action = ObjectAction::LeaveOut(reason),
+        WorkloadStart::Later(note) => {
             item.notes.extend(note);
-            for (id, named, patch, end) in scalers_of(&item.id, live) {
-                let mut scaler = item_of(id, Action::Patch(patch), named);
-                scaler.notes.push(paused(&end));
+            for (id, named, patch, end) in autoscalers_to_pause(&item.id, live) {
+                let mut scaler = new_plan_item(id, ObjectAction::Patch(patch), named);
+                scaler.notes.push(autoscaling_paused_hint(&end));
                 plan.items.push(scaler);
             }
             stopped.insert(item.id.clone());
@@ -275,58 +294,58 @@ fn start_later(
 }
 
 /// Adds the volume changes that a claim needs first, and notes what happens to its data.
-fn take_volume(item: &mut Item, volume: Volume, plan: &mut Plan) {
-    let mut add = |name: &str, action: Action, object: Value, note: String| {
-        let mut volume = item_of(Id::of_volume(name), action, object);
+fn apply_volume_outcome(item: &mut PlanItem, volume: VolumeOutcome, plan: &mut ObjectRestorePlan) {
+    let mut add = |name: &str, action: ObjectAction, object: Value, note: String| {
+        let mut volume = new_plan_item(ObjectId::for_volume(name), action, object);
         volume.notes.push(note);
         plan.items.push(volume);
     };
-    if let Volume::Waits {
+    if let VolumeOutcome::Waits {
         endangered: Some(name),
         ..
     } = &volume
     {
         let patch = json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}});
         let note = "reclaim policy will be set to Retain to preserve the data".to_string();
-        add(name, Action::Patch(patch), Value::Null, note);
+        add(name, ObjectAction::Patch(patch), Value::Null, note);
     }
-    if item.action != Action::Create {
+    if item.action != ObjectAction::Create {
         return;
     }
     prepare_claim(&mut item.object, &volume);
     let of_claim = format!("holds the data for PVC {}", item.id.name);
     match volume {
-        Volume::New | Volume::Own | Volume::Waits { .. } => {}
-        Volume::Empty(reason) => {
+        VolumeOutcome::New | VolumeOutcome::Own | VolumeOutcome::Waits { .. } => {}
+        VolumeOutcome::Empty(reason) => {
             item.notes
                 .push(format!("warning: the volume will be empty ({reason})"));
             item.is_empty_volume = true;
         }
-        Volume::Kept { name, patch, note } => {
+        VolumeOutcome::Kept { name, patch, note } => {
             item.notes.push(note);
             if let Some(patch) = patch {
-                add(&name, Action::Patch(patch), Value::Null, of_claim);
+                add(&name, ObjectAction::Patch(patch), Value::Null, of_claim);
             }
         }
-        Volume::Back { volume } => {
-            let name = text(&volume, "/metadata/name").to_string();
+        VolumeOutcome::Back { volume } => {
+            let name = str_at(&volume, "/metadata/name").to_string();
             item.notes.push(format!(
                 "PersistentVolume {name} will be recreated; its reclaim policy was Retain, so its \
                  data should still exist"
             ));
-            add(&name, Action::Create, volume, of_claim);
+            add(&name, ObjectAction::Create, volume, of_claim);
         }
     }
 }
 
 /// Strips server-assigned fields so that `kubectl create` accepts the object.
-pub fn without_old_life(object: &mut Value) {
-    let id = Id::of(object);
-    clean(object);
+pub fn strip_server_fields(object: &mut Value) {
+    let id = ObjectId::from_object(object);
+    strip_metadata(object);
     // No owner will set the replica count, so keep it.
-    kinds::prepare(object, &id, false);
+    kinds::prepare_for_create(object, &id, false);
     if id.is("", "PersistentVolumeClaim") {
-        prepare_claim(object, &Volume::New);
+        prepare_claim(object, &VolumeOutcome::New);
     }
 }
 
@@ -375,23 +394,23 @@ mod tests {
         object("apps/v1", "StatefulSet", "db", json!({"spec": spec}))
     }
 
-    fn live(objects: &[Value]) -> BTreeMap<Id, Value> {
+    fn live(objects: &[Value]) -> BTreeMap<ObjectId, Value> {
         objects
             .iter()
-            .map(|object| (Id::of(object), object.clone()))
+            .map(|object| (ObjectId::from_object(object), object.clone()))
             .collect()
     }
 
-    fn item<'p>(plan: &'p Plan, name: &str) -> &'p Item {
+    fn item<'p>(plan: &'p ObjectRestorePlan, name: &str) -> &'p PlanItem {
         plan.items.iter().find(|item| item.id.name == name).unwrap()
     }
 
     #[test]
-    fn a_database_whose_disk_is_gone_does_not_start_on_an_empty_one() {
-        let plan = plan(
+    fn statefulset_with_lost_disk_is_scaled_to_zero() {
+        let plan = build_restore_plan(
             vec![database(), claim(), volume("Delete")],
             &live(&[]),
-            &Wishes::default(),
+            &ObjectRestoreOptions::default(),
         );
         let claim = item(&plan, "data-db-0");
         assert!(claim.is_empty_volume);
@@ -413,19 +432,19 @@ mod tests {
     }
 
     #[test]
-    fn nothing_else_starts_on_an_empty_volume_either() {
+    fn other_workloads_do_not_start_on_empty_volumes() {
         let pods = json!({"volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": "data-db-0"}}]});
         let spec = json!({"spec": {"replicas": 2, "template": {"spec": pods}}});
         let set = |kind: &str| object("apps/v1", kind, kind, spec.clone());
         let past = vec![set("ReplicaSet"), set("DaemonSet"), claim()];
-        let plan = plan(past, &live(&[]), &Wishes::default());
+        let plan = build_restore_plan(past, &live(&[]), &ObjectRestoreOptions::default());
         assert_eq!(item(&plan, "ReplicaSet").object["spec"]["replicas"], 0);
         let daemons = &item(&plan, "DaemonSet").action;
-        assert!(matches!(daemons, Action::LeaveOut(_)), "{daemons:?}");
+        assert!(matches!(daemons, ObjectAction::LeaveOut(_)), "{daemons:?}");
     }
 
     #[test]
-    fn a_database_with_an_operator_waits_for_its_data() {
+    fn operator_managed_database_waits_for_data() {
         let owner = |api: &str, kind: &str| json!({"ownerReferences": [{"apiVersion": api, "kind": kind, "name": "db", "controller": true}]});
         let cluster = object("postgresql.cnpg.io/v1", "Cluster", "db", json!({}));
         let mut set = database();
@@ -442,15 +461,15 @@ mod tests {
         log["metadata"]["ownerReferences"] =
             owner("postgresql.cnpg.io/v1", "Cluster")["ownerReferences"].clone();
         let past = vec![cluster, set, secret, claim(), log, volume("Delete")];
-        let gone = plan(past.clone(), &live(&[]), &Wishes::default());
-        let created = |plan: &Plan| -> Vec<String> {
+        let gone = build_restore_plan(past.clone(), &live(&[]), &ObjectRestoreOptions::default());
+        let created = |plan: &ObjectRestorePlan| -> Vec<String> {
             let items = plan.items.iter();
-            let created = items.filter(|item| item.action == Action::Create);
+            let created = items.filter(|item| item.action == ObjectAction::Create);
             created.map(|item| item.id.to_string()).collect()
         };
         assert_eq!(created(&gone), ["secret/password"]);
         let reasons = gone.items.iter().filter_map(|item| match &item.action {
-            Action::LeaveOut(reason) => Some(reason.as_str()),
+            ObjectAction::LeaveOut(reason) => Some(reason.as_str()),
             _ => None,
         });
         let says = "PVCs data-db-0, log-db-0 would be empty";
@@ -462,30 +481,35 @@ mod tests {
         );
         // The user has recovered the data.
         let with_data = live(&[claim(), past[4].clone()]);
-        let with_data = plan(past.clone(), &with_data, &Wishes::default());
+        let with_data =
+            build_restore_plan(past.clone(), &with_data, &ObjectRestoreOptions::default());
         let cluster = "cluster.postgresql.cnpg.io/db".to_string();
         assert!(created(&with_data).contains(&cluster));
-        let include = Wishes {
+        let include = ObjectRestoreOptions {
             include: vec!["Cluster".into()],
-            ..Wishes::default()
+            ..ObjectRestoreOptions::default()
         };
-        assert!(created(&plan(past, &live(&[]), &include)).contains(&cluster));
+        assert!(created(&build_restore_plan(past, &live(&[]), &include)).contains(&cluster));
     }
 
     #[test]
-    fn a_volume_that_was_kept_never_comes_back_with_the_uid_of_its_old_claim() {
+    fn retained_volume_drops_old_claim_uid() {
         let past = vec![database(), claim(), volume("Retain")];
-        let released = plan(past.clone(), &live(&[volume("Retain")]), &Wishes::default());
+        let released = build_restore_plan(
+            past.clone(),
+            &live(&[volume("Retain")]),
+            &ObjectRestoreOptions::default(),
+        );
         let patch = json!({"spec": {"claimRef": {"uid": null, "resourceVersion": null}}});
-        assert_eq!(item(&released, "pv-1").action, Action::Patch(patch));
+        assert_eq!(item(&released, "pv-1").action, ObjectAction::Patch(patch));
         assert_eq!(
             item(&released, "data-db-0").object["spec"]["volumeName"],
             "pv-1"
         );
         assert_eq!(item(&released, "db").object["spec"]["replicas"], 3);
-        let gone = plan(past, &live(&[]), &Wishes::default());
+        let gone = build_restore_plan(past, &live(&[]), &ObjectRestoreOptions::default());
         let back = item(&gone, "pv-1");
-        assert_eq!(back.action, Action::Create);
+        assert_eq!(back.action, ObjectAction::Create);
         assert_eq!(
             back.object["spec"]["claimRef"],
             json!({"namespace": "shop", "name": "data-db-0"})
@@ -495,12 +519,16 @@ mod tests {
         // The volume is bound to another claim.
         let mut taken = volume("Retain");
         taken["spec"]["claimRef"]["name"] = "other".into();
-        let other = plan(vec![claim()], &live(&[taken]), &Wishes::default());
+        let other = build_restore_plan(
+            vec![claim()],
+            &live(&[taken]),
+            &ObjectRestoreOptions::default(),
+        );
         assert!(item(&other, "data-db-0").is_empty_volume);
     }
 
     #[test]
-    fn what_controllers_make_again_is_left_out_and_rollout_history_comes_back() {
+    fn skips_controller_objects_but_restores_rollout_history() {
         let owner = |kind: &str, name: &str| {
             let version = if kind == "CronJob" {
                 "batch/v1"
@@ -557,26 +585,26 @@ mod tests {
             object("v1", "Endpoints", "web", json!({})),
             object("cluster.x-k8s.io/v1", "Machine", "machine", json!({})),
         ];
-        let plan = plan(past.clone(), &live(&[]), &Wishes::default());
+        let plan = build_restore_plan(past.clone(), &live(&[]), &ObjectRestoreOptions::default());
         let created = plan
             .items
             .iter()
-            .filter(|item| item.action == Action::Create);
+            .filter(|item| item.action == ObjectAction::Create);
         let created: Vec<_> = created.map(|item| item.id.name.as_str()).collect();
         // The ReplicaSet is created before the Deployment that adopts it.
         assert_eq!(created, ["web", "web-1", "alone", "orphan", "web"]);
         assert_eq!(item(&plan, "web-1").object["spec"]["replicas"], 0);
         assert_eq!(item(&plan, "alone").object["spec"], json!({}));
-        let include = Wishes {
+        let include = ObjectRestoreOptions {
             include: vec!["machine".into()],
-            ..Wishes::default()
+            ..ObjectRestoreOptions::default()
         };
-        let plan = super::plan(past, &live(&[]), &include);
-        assert_eq!(item(&plan, "machine").action, Action::Create);
+        let plan = super::build_restore_plan(past, &live(&[]), &include);
+        assert_eq!(item(&plan, "machine").action, ObjectAction::Create);
     }
 
     #[test]
-    fn what_exists_stays_unless_a_person_wants_its_old_content() {
+    fn existing_objects_change_only_with_overwrite() {
         let flux = json!({"labels": {"kustomize.toolkit.fluxcd.io/name": "apps"}});
         let data = json!({"data": {"a": "1"}, "metadata": flux});
         let old = object("v1", "ConfigMap", "web", data);
@@ -586,21 +614,27 @@ mod tests {
         let secrets = json!({"imagePullSecrets": [{"name": "registry"}]});
         let with_secrets = object("v1", "ServiceAccount", "default", secrets);
         let past = vec![old.clone(), with_secrets];
-        let kept = plan(past, &live, &Wishes::default());
-        assert!(matches!(item(&kept, "web").action, Action::LeaveOut(_)));
-        let Action::Patch(patch) = &item(&kept, "default").action else {
+        let kept = build_restore_plan(past, &live, &ObjectRestoreOptions::default());
+        assert!(matches!(
+            item(&kept, "web").action,
+            ObjectAction::LeaveOut(_)
+        ));
+        let ObjectAction::Patch(patch) = &item(&kept, "default").action else {
             panic!("{kept:?}");
         };
         assert_eq!(patch["imagePullSecrets"][0]["name"], "registry");
-        let same = plan(vec![account], &live, &Wishes::default());
-        assert!(matches!(item(&same, "default").action, Action::LeaveOut(_)));
-        let wishes = Wishes {
+        let same = build_restore_plan(vec![account], &live, &ObjectRestoreOptions::default());
+        assert!(matches!(
+            item(&same, "default").action,
+            ObjectAction::LeaveOut(_)
+        ));
+        let wishes = ObjectRestoreOptions {
             overwrite: true,
-            ..Wishes::default()
+            ..ObjectRestoreOptions::default()
         };
         let mut other = old.clone();
         other["data"]["a"] = "2".into();
-        let changed = plan(vec![other], &live, &wishes);
-        assert_eq!(item(&changed, "web").action, Action::Overwrite);
+        let changed = build_restore_plan(vec![other], &live, &wishes);
+        assert_eq!(item(&changed, "web").action, ObjectAction::Overwrite);
     }
 }

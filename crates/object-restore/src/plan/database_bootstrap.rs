@@ -3,11 +3,11 @@
 //! A recreated resource has no status, so its operator would restore that backup again, over the
 //! existing data.
 
-use crate::plan::object_id::Id;
+use crate::plan::object_id::ObjectId;
 use serde_json::Value;
 
 /// Group, kind, and JSON pointers to the settings.
-const RESTORES: [(&str, &str, &[&str]); 3] = [
+const BOOTSTRAP_SETTINGS: [(&str, &str, &[&str]); 3] = [
     (
         "postgres-operator.crunchydata.com",
         "PostgresCluster",
@@ -22,8 +22,8 @@ const RESTORES: [(&str, &str, &[&str]); 3] = [
 ];
 
 /// Removes the settings from an object that is being recreated. Returns a note for the user.
-pub(super) fn without_restore(object: &mut Value, id: &Id) -> Option<String> {
-    let (_, _, places) = RESTORES
+pub(super) fn remove_bootstrap_source(object: &mut Value, id: &ObjectId) -> Option<String> {
+    let (_, _, places) = BOOTSTRAP_SETTINGS
         .iter()
         .find(|(group, kind, _)| id.is(group, kind))?;
     let removed = places.iter().filter(|place| {
@@ -49,17 +49,17 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_database_does_not_restore_its_first_backup_again() {
+    fn removes_bootstrap_backup_settings() {
         let mut cluster = json!({
             "apiVersion": "postgres-operator.crunchydata.com/v1beta1", "kind": "PostgresCluster",
             "metadata": {"name": "db", "annotations": {"postgres-operator.crunchydata.com/pgbackrest-restore": "1", "a": "b"}},
             "spec": {"dataSource": {"pgbackrest": {}}, "instances": []},
         });
-        let id = Id::of(&cluster);
-        let note = without_restore(&mut cluster, &id).unwrap();
+        let id = ObjectId::from_object(&cluster);
+        let note = remove_bootstrap_source(&mut cluster, &id).unwrap();
         assert!(note.contains("/spec/dataSource"), "{note}");
         assert_eq!(cluster["spec"], json!({"instances": []}));
         assert_eq!(cluster["metadata"]["annotations"], json!({"a": "b"}));
-        assert_eq!(without_restore(&mut cluster, &id), None);
+        assert_eq!(remove_bootstrap_source(&mut cluster, &id), None);
     }
 }

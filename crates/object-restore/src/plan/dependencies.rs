@@ -1,11 +1,11 @@
 //! Finds the objects that a workload's pods need in order to start.
 
 use super::kinds::pod_spec;
-use crate::plan::object_id::{Id, text};
+use crate::plan::object_id::{ObjectId, str_at};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-fn all<'v>(object: &'v Value, list: &str) -> impl Iterator<Item = &'v Value> {
+fn array_items<'v>(object: &'v Value, list: &str) -> impl Iterator<Item = &'v Value> {
     object
         .pointer(list)
         .and_then(Value::as_array)
@@ -15,17 +15,17 @@ fn all<'v>(object: &'v Value, list: &str) -> impl Iterator<Item = &'v Value> {
 
 /// Returns the ConfigMaps, Secrets and ServiceAccount that a workload's pods require.
 #[must_use]
-pub fn needs(workload: &Value) -> BTreeSet<Id> {
+pub fn required_objects(workload: &Value) -> BTreeSet<ObjectId> {
     let Some(pod) = pod_spec(workload) else {
         return BTreeSet::new();
     };
-    let namespace = Id::of(workload).namespace;
+    let namespace = ObjectId::from_object(workload).namespace;
     let mut found = BTreeSet::new();
     let mut add = |kind: &str, name: &str| {
         // Controllers create these in every namespace.
         let is_given = ["kube-root-ca.crt", "openshift-service-ca.crt"].contains(&name);
         if !name.is_empty() && !is_given {
-            found.insert(Id {
+            found.insert(ObjectId {
                 group: String::new(),
                 kind: kind.into(),
                 namespace: namespace.clone(),
@@ -33,18 +33,18 @@ pub fn needs(workload: &Value) -> BTreeSet<Id> {
             });
         }
     };
-    add("ServiceAccount", text(pod, "/serviceAccountName"));
+    add("ServiceAccount", str_at(pod, "/serviceAccountName"));
     // Each entry is a pointer to the reference, its name field, and its kind.
     let mut refer = |holder: &Value, places: &[(&str, &str, &str)]| {
         for (place, field, kind) in places {
             let reference = holder.pointer(place);
             let is_needed = |one: &&Value| one.get("optional") != Some(&Value::Bool(true));
             if let Some(reference) = reference.filter(is_needed) {
-                add(kind, text(reference, field));
+                add(kind, str_at(reference, field));
             }
         }
     };
-    for volume in all(pod, "/volumes") {
+    for volume in array_items(pod, "/volumes") {
         refer(
             volume,
             &[
@@ -52,7 +52,7 @@ pub fn needs(workload: &Value) -> BTreeSet<Id> {
                 ("/secret", "/secretName", "Secret"),
             ],
         );
-        for source in all(volume, "/projected/sources") {
+        for source in array_items(volume, "/projected/sources") {
             refer(
                 source,
                 &[
@@ -62,8 +62,8 @@ pub fn needs(workload: &Value) -> BTreeSet<Id> {
             );
         }
     }
-    for container in all(pod, "/initContainers").chain(all(pod, "/containers")) {
-        for source in all(container, "/envFrom") {
+    for container in array_items(pod, "/initContainers").chain(array_items(pod, "/containers")) {
+        for source in array_items(container, "/envFrom") {
             refer(
                 source,
                 &[
@@ -72,7 +72,7 @@ pub fn needs(workload: &Value) -> BTreeSet<Id> {
                 ],
             );
         }
-        for variable in all(container, "/env") {
+        for variable in array_items(container, "/env") {
             refer(
                 variable,
                 &[
@@ -91,7 +91,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_workload_needs_what_its_pods_name_unless_it_is_optional() {
+    fn finds_non_optional_references() {
         let pod = json!({
             "serviceAccountName": "web",
             "volumes": [
@@ -106,7 +106,10 @@ mod tests {
             "apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web", "namespace": "shop"},
             "spec": {"template": {"spec": pod}},
         });
-        let found: Vec<_> = needs(&workload).iter().map(Id::to_string).collect();
+        let found: Vec<_> = required_objects(&workload)
+            .iter()
+            .map(ObjectId::to_string)
+            .collect();
         let expected = [
             "configmap/files",
             "configmap/first",
@@ -115,6 +118,6 @@ mod tests {
             "serviceaccount/web",
         ];
         assert_eq!(found, expected);
-        assert!(needs(&json!({"kind": "ConfigMap"})).is_empty());
+        assert!(required_objects(&json!({"kind": "ConfigMap"})).is_empty());
     }
 }

@@ -2,12 +2,12 @@
 //!
 //! Two volumes on the same disk would let two pods write to one filesystem and corrupt it.
 
-use crate::plan::object_id::text;
+use crate::plan::object_id::str_at;
 use serde_json::Value;
 use std::collections::BTreeSet;
 
 /// The fields that identify a disk, by volume type.
-const NAMES: [(&str, &[&str]); 17] = [
+const DISK_ID_FIELDS: [(&str, &[&str]); 17] = [
     ("csi", &["driver", "volumeHandle"]),
     ("nfs", &["server", "path"]),
     ("hostPath", &["path"]),
@@ -28,7 +28,7 @@ const NAMES: [(&str, &[&str]); 17] = [
 ];
 /// CSI drivers and the in-tree volume types they replace. Both use the same disk names, apart from
 /// a path prefix.
-const TAKEN_OVER: [(&str, &str); 4] = [
+const MIGRATED_CSI_DRIVERS: [(&str, &str); 4] = [
     ("ebs.csi.aws.com", "awsElasticBlockStore"),
     ("pd.csi.storage.gke.io", "gcePersistentDisk"),
     ("disk.csi.azure.com", "azureDisk"),
@@ -36,9 +36,11 @@ const TAKEN_OVER: [(&str, &str); 4] = [
 ];
 
 /// Returns the volume type and the values that identify the disk, if known.
-fn disk(volume: &Value) -> Option<(&str, Vec<String>)> {
+fn disk_identity(volume: &Value) -> Option<(&str, Vec<String>)> {
     let spec = volume.get("spec")?;
-    let (kind, fields) = NAMES.iter().find(|(kind, _)| spec.get(kind).is_some())?;
+    let (kind, fields) = DISK_ID_FIELDS
+        .iter()
+        .find(|(kind, _)| spec.get(kind).is_some())?;
     let source = spec.get(kind)?;
     let words = fields.iter().map(|field| match source.get(field) {
         Some(Value::String(word)) => word.trim_end_matches('/').to_string(),
@@ -51,14 +53,14 @@ fn disk(volume: &Value) -> Option<(&str, Vec<String>)> {
         "local" => "hostPath",
         kind => kind,
     };
-    if let Some((_, old)) = TAKEN_OVER
+    if let Some((_, old)) = MIGRATED_CSI_DRIVERS
         .iter()
         .find(|(driver, _)| kind == "csi" && words.first().is_some_and(|word| word == driver))
     {
         kind = old;
         words.remove(0);
     }
-    if TAKEN_OVER.iter().any(|(_, old)| kind == *old) {
+    if MIGRATED_CSI_DRIVERS.iter().any(|(_, old)| kind == *old) {
         for word in &mut words {
             *word = word.rsplit('/').next().unwrap_or_default().to_lowercase();
         }
@@ -70,7 +72,7 @@ fn disk(volume: &Value) -> Option<(&str, Vec<String>)> {
 }
 
 /// Returns the nodes, zones and other values in a volume's node affinity.
-fn places(volume: &Value) -> BTreeSet<&str> {
+fn affinity_values(volume: &Value) -> BTreeSet<&str> {
     let terms = volume
         .pointer("/spec/nodeAffinity/required/nodeSelectorTerms")
         .and_then(Value::as_array);
@@ -86,32 +88,32 @@ fn places(volume: &Value) -> BTreeSet<&str> {
 
 /// Returns whether two volumes share a disk. The same path on different nodes does not count.
 pub(super) fn is_same_disk(one: &Value, other: &Value) -> bool {
-    let Some(disk_of_one) = disk(one) else {
+    let Some(disk_of_one) = disk_identity(one) else {
         return false;
     };
-    let (here, there) = (places(one), places(other));
+    let (here, there) = (affinity_values(one), affinity_values(other));
     let is_of_node = disk_of_one.0 == "hostPath";
     let can_meet = here.is_empty() || there.is_empty() || !here.is_disjoint(&there);
-    disk(other) == Some(disk_of_one) && (!is_of_node || can_meet)
+    disk_identity(other) == Some(disk_of_one) && (!is_of_node || can_meet)
 }
 
 /// Returns the name of another live volume that uses this volume's disk.
 ///
 /// Volumes that already shared it at the restore point are ignored: they do so on purpose, as with
 /// an NFS export.
-pub(super) fn holder<'v>(
+pub(super) fn find_conflicting_volume<'v>(
     volume: &Value,
     mut live: impl Iterator<Item = &'v Value>,
     past: &dyn Fn(&str) -> Option<&'v Value>,
 ) -> Option<&'v str> {
-    let own = text(volume, "/metadata/name");
+    let own = str_at(volume, "/metadata/name");
     let holder = live.find(|other| {
-        let name = text(other, "/metadata/name");
+        let name = str_at(other, "/metadata/name");
         name != own
             && is_same_disk(volume, other)
             && !past(name).is_some_and(|other| is_same_disk(volume, other))
     });
-    holder.map(|other| text(other, "/metadata/name"))
+    holder.map(|other| str_at(other, "/metadata/name"))
 }
 
 #[cfg(test)]
@@ -131,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_is_known_however_a_volume_names_it() {
+    fn recognizes_same_disk_across_volume_types() {
         let csi = |driver: &str, handle: &str| {
             on(
                 "",

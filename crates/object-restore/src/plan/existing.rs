@@ -1,33 +1,36 @@
 //! Decides which existing objects are reverted to their old content.
 
-use super::merge::{How, Kept, Merged, merge};
-use super::scalers::{keep_pods, keeps_pods, target};
-use crate::plan::object_id::Id;
-use crate::plan::options::Wishes;
+use super::merge::{MergeOptions, RevertedObject, UnrevertedField, merge};
+use super::scalers::{is_unsafe_scale_down, keep_live_replicas, scale_target};
+use crate::plan::object_id::ObjectId;
+use crate::plan::options::ObjectRestoreOptions;
 use serde_json::Value;
 use std::collections::BTreeSet;
 
 /// The `by` value for a scale-down that is left to the user.
-const PERSON: &str = "an administrator";
+const BY_ADMINISTRATOR: &str = "an administrator";
 /// Prefix of the skip reason for an object that only controllers have changed.
-pub(super) const CHANGED_BY: &str = "modified only by ";
+pub(super) const MODIFIED_BY_PREFIX: &str = "modified only by ";
 /// The type of the Secrets in which Helm stores releases.
 const HELM_RELEASE: &str = "helm.sh/release.v1";
 
 /// The rules for reverting existing objects.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Overwriting {
+pub struct OverwritePolicy {
     /// Workloads whose replica count is set by an autoscaler.
-    scaled: BTreeSet<Id>,
+    scaled: BTreeSet<ObjectId>,
     is_whole: bool,
 }
 
-impl Overwriting {
+impl OverwritePolicy {
     /// `objects` must include the autoscalers.
-    pub(super) fn new<'o>(objects: impl Iterator<Item = &'o Value>, wishes: &Wishes) -> Self {
-        Overwriting {
+    pub(super) fn new<'o>(
+        objects: impl Iterator<Item = &'o Value>,
+        wishes: &ObjectRestoreOptions,
+    ) -> Self {
+        OverwritePolicy {
             scaled: objects
-                .filter_map(|object| target(object, &Id::of(object)))
+                .filter_map(|object| scale_target(object, &ObjectId::from_object(object)))
                 .collect(),
             is_whole: wishes.whole,
         }
@@ -35,31 +38,31 @@ impl Overwriting {
 
     /// Returns `live` reverted to the content of `old`, whose `managedFields` are `fields`.
     #[must_use]
-    pub fn merged(&self, old: &Value, fields: &[Value], live: &Value) -> Merged {
-        let how = How {
-            is_scaled: self.scaled.contains(&Id::of(live)),
+    pub fn revert_object(&self, old: &Value, fields: &[Value], live: &Value) -> RevertedObject {
+        let how = MergeOptions {
+            is_scaled: self.scaled.contains(&ObjectId::from_object(live)),
             is_whole: self.is_whole,
         };
         let mut merged = merge(old, fields, live, how);
-        if keeps_pods(&merged.object, live) {
-            keep_pods(&mut merged.object, live);
-            merged.kept.push(Kept {
+        if is_unsafe_scale_down(&merged.object, live) {
+            keep_live_replicas(&mut merged.object, live);
+            merged.kept.push(UnrevertedField {
                 field: "spec.replicas".into(),
                 value: live.pointer("/spec/replicas").cloned(),
-                by: PERSON.into(),
+                by: BY_ADMINISTRATOR.into(),
             });
         }
         merged
     }
 
     /// Returns why an object is left unchanged, or `None` if it is reverted.
-    pub(super) fn reason_to_stay(
+    pub(super) fn reason_to_skip(
         &self,
         old: &Value,
         live: &Value,
-        wishes: &Wishes,
+        wishes: &ObjectRestoreOptions,
     ) -> Option<String> {
-        if let Some(owner) = controller_of(live) {
+        if let Some(owner) = controlling_owner(live) {
             // Only built-in controllers are sure to regenerate the objects they own.
             return match owner.is_custom() {
                 true if self.is_whole => None,
@@ -74,19 +77,19 @@ impl Overwriting {
         }
         let fields = old.pointer("/metadata/managedFields");
         let fields = fields.and_then(Value::as_array);
-        let merged = self.merged(old, fields.map_or(&[], Vec::as_slice), live);
+        let merged = self.revert_object(old, fields.map_or(&[], Vec::as_slice), live);
         if merged.object == *live {
             let programs: BTreeSet<_> = merged.kept.iter().map(|kept| kept.by.as_str()).collect();
             return Some(match programs.is_empty() {
                 true => "unchanged".into(),
-                false if programs.iter().all(|by| *by == PERSON) => {
+                false if programs.iter().all(|by| *by == BY_ADMINISTRATOR) => {
                     "only the replica count differs. Reverting it could stop all pods or delete \
                      PVCs, so scale down manually if needed"
                         .into()
                 }
                 false => {
                     let programs: Vec<_> = programs.into_iter().collect();
-                    format!("{CHANGED_BY}{}", programs.join(" and "))
+                    format!("{MODIFIED_BY_PREFIX}{}", programs.join(" and "))
                 }
             });
         }
@@ -97,12 +100,12 @@ impl Overwriting {
 
 /// Returns the controlling owner. It must exist, or the garbage collector would have deleted the
 /// object.
-fn controller_of(object: &Value) -> Option<Id> {
+fn controlling_owner(object: &Value) -> Option<ObjectId> {
     let references = object.pointer("/metadata/ownerReferences")?.as_array()?;
     let mut references = references.iter();
     let reference =
         references.find(|reference| reference.get("controller") == Some(&Value::Bool(true)))?;
-    let [owner, _] = Id::of(object).owners(reference);
+    let [owner, _] = ObjectId::from_object(object).owner_candidates(reference);
     Some(owner)
 }
 
@@ -121,13 +124,13 @@ mod tests {
         object
     }
 
-    fn reason(live: &Value, wishes: &Wishes) -> Option<String> {
-        let overwriting = Overwriting::new(std::iter::empty(), wishes);
-        overwriting.reason_to_stay(&object("1", json!({})), live, wishes)
+    fn reason(live: &Value, wishes: &ObjectRestoreOptions) -> Option<String> {
+        let overwriting = OverwritePolicy::new(std::iter::empty(), wishes);
+        overwriting.reason_to_skip(&object("1", json!({})), live, wishes)
     }
 
     #[test]
-    fn the_volumes_of_pods_that_came_later_are_not_deleted() {
+    fn revert_avoids_destructive_scale_down() {
         let set = |replicas: u32, policy: &str| {
             json!({
                 "apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": {"name": "db"},
@@ -140,7 +143,11 @@ mod tests {
             ("Retain", 3, 5, 3),
             ("Retain", 0, 5, 5),
         ] {
-            let merged = Overwriting::default().merged(&set(old, policy), &[], &set(live, policy));
+            let merged = OverwritePolicy::default().revert_object(
+                &set(old, policy),
+                &[],
+                &set(live, policy),
+            );
             assert_eq!(
                 merged.object["spec"]["replicas"], expected,
                 "{policy} {old} {live}"
@@ -149,13 +156,13 @@ mod tests {
     }
 
     #[test]
-    fn only_objects_that_differ_ask_for_overwrite() {
-        let none = Wishes::default();
+    fn only_changed_objects_need_overwrite() {
+        let none = ObjectRestoreOptions::default();
         let new_life = object("1", json!({"uid": "new", "resourceVersion": "8"}));
         assert_eq!(reason(&new_life, &none).unwrap(), "unchanged");
         let changed = object("2", json!({}));
         assert!(reason(&changed, &none).unwrap().contains("--overwrite"));
-        let wishes = Wishes {
+        let wishes = ObjectRestoreOptions {
             overwrite: true,
             ..none.clone()
         };
@@ -168,20 +175,20 @@ mod tests {
     }
 
     #[test]
-    fn what_a_controller_owns_is_not_touched() {
+    fn controller_owned_objects_are_skipped() {
         let owned = |version: &str| {
             let owner =
                 json!({"apiVersion": version, "kind": "Owner", "name": "web", "controller": true});
             object("2", json!({"ownerReferences": [owner]}))
         };
-        let whole = Wishes {
+        let whole = ObjectRestoreOptions {
             overwrite: true,
             whole: true,
-            ..Wishes::default()
+            ..ObjectRestoreOptions::default()
         };
         assert!(reason(&owned("apps/v1"), &whole).is_some());
         assert!(reason(&owned("db.example/v1"), &whole).is_none());
-        let wishes = Wishes {
+        let wishes = ObjectRestoreOptions {
             whole: false,
             ..whole
         };
@@ -190,14 +197,14 @@ mod tests {
     }
 
     #[test]
-    fn an_autoscaler_names_what_it_scales() {
+    fn resolves_autoscaler_target() {
         let scaler = |version: &str, kind: &str, target: Value| json!({"apiVersion": version, "kind": kind, "metadata": {"name": "a", "namespace": "shop"}, "spec": {"scaleTargetRef": target}});
         let deployment = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"});
         let hpa = scaler("autoscaling/v2", "HorizontalPodAutoscaler", deployment);
         let keda = scaler("keda.sh/v1alpha1", "ScaledObject", json!({"name": "web"}));
-        let id = target(&hpa, &Id::of(&hpa)).unwrap();
+        let id = scale_target(&hpa, &ObjectId::from_object(&hpa)).unwrap();
         assert_eq!(id.to_string(), "deployment.apps/web");
         assert_eq!(id.namespace, "shop");
-        assert_eq!(target(&keda, &Id::of(&keda)), Some(id));
+        assert_eq!(scale_target(&keda, &ObjectId::from_object(&keda)), Some(id));
     }
 }

@@ -4,7 +4,7 @@ use serde_json::{Map, Value};
 
 /// Field managers that act on behalf of users. A trailing `*` matches any suffix. All other
 /// managers count as controllers.
-const TOOLS: [&str; 46] = [
+const USER_TOOLS: [&str; 46] = [
     "ansible*",
     "argocd",
     "argocd-application-controller",
@@ -55,28 +55,31 @@ const TOOLS: [&str; 46] = [
     "wget",
 ];
 
-fn is_tool(manager: &str) -> bool {
+fn is_user_tool(manager: &str) -> bool {
     let manager = manager.to_lowercase();
-    TOOLS.iter().any(|tool| match tool.strip_suffix('*') {
+    USER_TOOLS.iter().any(|tool| match tool.strip_suffix('*') {
         Some(start) => manager.starts_with(start),
         None => manager == *tool,
     })
 }
 
 /// Returns the controllers that manage fields under `place`, a pointer into `fieldsV1`.
-pub(super) fn programs<'o>(object: &'o Value, place: &'o str) -> impl Iterator<Item = &'o str> {
+pub(super) fn controllers_under<'o>(
+    object: &'o Value,
+    place: &'o str,
+) -> impl Iterator<Item = &'o str> {
     let entries = object.pointer("/metadata/managedFields");
     let entries = entries.and_then(Value::as_array).into_iter().flatten();
     let names = entries.filter_map(move |entry| {
         entry.pointer("/fieldsV1")?.pointer(place)?;
         entry.get("manager")?.as_str()
     });
-    names.filter(|name| !name.is_empty() && !is_tool(name))
+    names.filter(|name| !name.is_empty() && !is_user_tool(name))
 }
 
 /// The kind of manager that owns a field.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(super) enum Who<'o> {
+pub(super) enum FieldOwner<'o> {
     Person,
     Program(&'o str),
     /// The API server defaulted the field, or its manager is unknown.
@@ -85,7 +88,7 @@ pub(super) enum Who<'o> {
 
 /// How `managedFields` identifies the entries of a list.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum Entries {
+pub(super) enum ListKeys {
     /// By these key fields (`k:`).
     Named(Vec<String>),
     /// By value, as in a set (`v:`).
@@ -93,7 +96,7 @@ pub(super) enum Entries {
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Writer<'o> {
+struct ManagerEntry<'o> {
     name: &'o str,
     is_person: bool,
     /// The fields it owns below this path. `None` if it owns an enclosing value atomically.
@@ -102,27 +105,27 @@ struct Writer<'o> {
 
 /// The field managers at one path of an object.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Writers<'o>(Vec<Writer<'o>>);
+pub(super) struct FieldManagers<'o>(Vec<ManagerEntry<'o>>);
 
-impl<'o> Writers<'o> {
-    pub(super) fn of(managed_fields: &'o [Value]) -> Self {
+impl<'o> FieldManagers<'o> {
+    pub(super) fn from_managed_fields(managed_fields: &'o [Value]) -> Self {
         let writers = managed_fields.iter().filter_map(|entry| {
             let name = entry.get("manager").and_then(Value::as_str);
             let name = name.unwrap_or_default();
-            Some(Writer {
+            Some(ManagerEntry {
                 name,
-                is_person: is_tool(name),
+                is_person: is_user_tool(name),
                 fields: Some(entry.get("fieldsV1")?.as_object()?),
             })
         });
-        Writers(writers.collect())
+        FieldManagers(writers.collect())
     }
 
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    fn below(&self, is_step: &dyn Fn(&str) -> bool) -> Self {
+    fn descend(&self, is_step: &dyn Fn(&str) -> bool) -> Self {
         let writers = self.0.iter().filter_map(|writer| {
             let fields = match writer.fields {
                 None => None,
@@ -132,17 +135,17 @@ impl<'o> Writers<'o> {
                     below.as_object()
                 }
             };
-            Some(Writer { fields, ..*writer })
+            Some(ManagerEntry { fields, ..*writer })
         });
-        Writers(writers.collect())
+        FieldManagers(writers.collect())
     }
 
     pub(super) fn field(&self, name: &str) -> Self {
-        self.below(&|step| step.strip_prefix("f:") == Some(name))
+        self.descend(&|step| step.strip_prefix("f:") == Some(name))
     }
 
     pub(super) fn entry(&self, entry: &Value) -> Self {
-        self.below(&|step| match step.split_once(':') {
+        self.descend(&|step| match step.split_once(':') {
             Some(("k", keys)) => {
                 let keys = serde_json::from_str::<Map<String, Value>>(keys).unwrap_or_default();
                 // A defaulted key field may be absent from the object.
@@ -159,31 +162,31 @@ impl<'o> Writers<'o> {
     }
 
     /// Returns how list entries are identified, or `None` for an atomic list or another type.
-    pub(super) fn entries(&self) -> Option<Entries> {
+    pub(super) fn list_keys(&self) -> Option<ListKeys> {
         let steps = self.0.iter().filter_map(|writer| writer.fields);
         steps.flat_map(Map::keys).find_map(|step| {
             let (kind, keys) = step.split_once(':')?;
             match kind {
-                "v" => Some(Entries::Values),
+                "v" => Some(ListKeys::Values),
                 "k" => {
                     let keys = serde_json::from_str::<Map<String, Value>>(keys).ok()?;
-                    Some(Entries::Named(keys.keys().cloned().collect()))
+                    Some(ListKeys::Named(keys.keys().cloned().collect()))
                 }
                 _ => None,
             }
         })
     }
 
-    pub(super) fn who(&self) -> Who<'o> {
-        let (own, around): (Vec<&Writer<'o>>, Vec<_>) =
+    pub(super) fn owner(&self) -> FieldOwner<'o> {
+        let (own, around): (Vec<&ManagerEntry<'o>>, Vec<_>) =
             self.0.iter().partition(|writer| writer.fields.is_some());
         // Managers of the field itself take precedence over those of an enclosing value.
         let writers = if own.is_empty() { around } else { own };
         match writers.iter().find(|writer| writer.is_person) {
-            Some(_) => Who::Person,
-            None => writers
-                .first()
-                .map_or(Who::Nobody, |writer| Who::Program(writer.name)),
+            Some(_) => FieldOwner::Person,
+            None => writers.first().map_or(FieldOwner::Nobody, |writer| {
+                FieldOwner::Program(writer.name)
+            }),
         }
     }
 }
@@ -194,7 +197,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn people_use_tools_and_controllers_decide_by_themselves() {
+    fn distinguishes_user_tools_from_controllers() {
         for tool in [
             "kubectl-edit",
             "kubectl-client-side-apply",
@@ -208,7 +211,7 @@ mod tests {
             "OpenAPI-Generator",
             "Mozilla",
         ] {
-            assert!(is_tool(tool), "{tool}");
+            assert!(is_user_tool(tool), "{tool}");
         }
         for program in [
             "kube-controller-manager",
@@ -219,30 +222,36 @@ mod tests {
             "unknown",
             "",
         ] {
-            assert!(!is_tool(program), "{program}");
+            assert!(!is_user_tool(program), "{program}");
         }
     }
 
     #[test]
-    fn the_writer_of_a_field_in_a_list_is_found_by_the_name_of_its_entry() {
+    fn finds_owner_of_list_entry_by_key() {
         let managed = [
             json!({"manager": "kubectl-create", "fieldsV1": {"f:ports": {"k:{\"port\":80,\"protocol\":\"TCP\"}": {".": {}, "f:port": {}}}, "f:selector": {}}}),
             json!({"manager": "proxy", "fieldsV1": {"f:ports": {"k:{\"port\":80,\"protocol\":\"TCP\"}": {"f:name": {}}}}}),
             json!({"manager": "proxy", "fieldsV1": {"f:finalizers": {"v:\"a\"": {}}}}),
         ];
-        let writers = Writers::of(&managed);
+        let writers = FieldManagers::from_managed_fields(&managed);
         let ports = writers.field("ports");
         let names = vec!["port".to_string(), "protocol".to_string()];
-        assert_eq!(ports.entries(), Some(Entries::Named(names)));
+        assert_eq!(ports.list_keys(), Some(ListKeys::Named(names)));
         let port = ports.entry(&json!({"port": 80, "protocol": "TCP"}));
-        assert_eq!(port.field("port").who(), Who::Person);
-        assert_eq!(port.field("name").who(), Who::Program("proxy"));
-        assert_eq!(port.field("nodePort").who(), Who::Nobody);
+        assert_eq!(port.field("port").owner(), FieldOwner::Person);
+        assert_eq!(port.field("name").owner(), FieldOwner::Program("proxy"));
+        assert_eq!(port.field("nodePort").owner(), FieldOwner::Nobody);
         let other = ports.entry(&json!({"port": 81, "protocol": "TCP"}));
-        assert_eq!(other.who(), Who::Nobody);
-        assert_eq!(writers.field("selector").field("app").who(), Who::Person);
+        assert_eq!(other.owner(), FieldOwner::Nobody);
+        assert_eq!(
+            writers.field("selector").field("app").owner(),
+            FieldOwner::Person
+        );
         let finalizers = writers.field("finalizers");
-        assert_eq!(finalizers.entries(), Some(Entries::Values));
-        assert_eq!(finalizers.entry(&json!("a")).who(), Who::Program("proxy"));
+        assert_eq!(finalizers.list_keys(), Some(ListKeys::Values));
+        assert_eq!(
+            finalizers.entry(&json!("a")).owner(),
+            FieldOwner::Program("proxy")
+        );
     }
 }

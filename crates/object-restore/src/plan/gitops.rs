@@ -1,15 +1,15 @@
 //! Detects objects that Argo CD or Flux would revert after a restore, and explains how to pause
 //! syncing.
 
-use super::item::{Action, Item};
-use crate::plan::object_id::text;
+use super::item::{ObjectAction, PlanItem};
+use crate::plan::object_id::str_at;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use text::shell::{ShellCommand, quote};
 
 /// A GitOps application that manages some of the restored objects.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Managed {
+pub struct GitOpsWarning {
     /// Such as `Argo CD application shop`.
     pub manager: String,
     pub objects: usize,
@@ -18,7 +18,7 @@ pub struct Managed {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum Manager {
+enum GitOpsOwner {
     /// `namespace` is empty if the object does not record it.
     Argo { namespace: String, name: String },
     Flux {
@@ -29,7 +29,7 @@ enum Manager {
     },
 }
 
-const FLUX: [(&str, &str, &str); 2] = [
+const FLUX_KINDS: [(&str, &str, &str); 2] = [
     (
         "kustomize.toolkit.fluxcd.io",
         "kustomizations",
@@ -39,7 +39,7 @@ const FLUX: [(&str, &str, &str); 2] = [
 ];
 
 /// Returns the GitOps application that manages an object, given the Argo CD `applications`.
-fn manager_of(object: &Value, applications: &[Value]) -> Option<Manager> {
+fn find_gitops_owner(object: &Value, applications: &[Value]) -> Option<GitOpsOwner> {
     let value = |place: &str, name: &str| {
         let all = object.pointer(&format!("/metadata/{place}"))?;
         all.get(name)?.as_str()
@@ -49,15 +49,15 @@ fn manager_of(object: &Value, applications: &[Value]) -> Option<Manager> {
         // Applications outside Argo CD's namespace are prefixed with their own (argo-cd:
         // docs/operator-manual/app-any-namespace.md).
         let (namespace, name) = application.split_once('_').unwrap_or(("", application));
-        return Some(Manager::Argo {
+        return Some(GitOpsOwner::Argo {
             namespace: namespace.into(),
             name: name.into(),
         });
     }
-    for (group, resource, kind) in FLUX {
+    for (group, resource, kind) in FLUX_KINDS {
         if let Some(name) = value("labels", &format!("{group}/name")) {
             let namespace = value("labels", &format!("{group}/namespace"));
-            return Some(Manager::Flux {
+            return Some(GitOpsOwner::Flux {
                 resource,
                 kind,
                 namespace: namespace.unwrap_or_default().into(),
@@ -70,36 +70,36 @@ fn manager_of(object: &Value, applications: &[Value]) -> Option<Manager> {
         .or_else(|| value("labels", "app.kubernetes.io/instance"))?;
     let is_of_helm = value("annotations", "meta.helm.sh/release-name").is_some();
     let application = applications.iter().find(|application| {
-        let to = text(application, "/spec/destination/namespace");
-        let namespace = text(object, "/metadata/namespace");
-        text(application, "/metadata/name") == instance && (to.is_empty() || to == namespace)
+        let to = str_at(application, "/spec/destination/namespace");
+        let namespace = str_at(object, "/metadata/namespace");
+        str_at(application, "/metadata/name") == instance && (to.is_empty() || to == namespace)
     });
     application
         .filter(|_| !is_of_helm)
-        .map(|application| Manager::Argo {
-            namespace: text(application, "/metadata/namespace").into(),
+        .map(|application| GitOpsOwner::Argo {
+            namespace: str_at(application, "/metadata/namespace").into(),
             name: instance.into(),
         })
 }
 
-impl Manager {
+impl GitOpsOwner {
     fn name(&self) -> String {
         match self {
-            Manager::Argo { name, .. } => format!("Argo CD application {}", quote(name)),
-            Manager::Flux { kind, name, .. } => format!("Flux {kind} {}", quote(name)),
+            GitOpsOwner::Argo { name, .. } => format!("Argo CD application {}", quote(name)),
+            GitOpsOwner::Flux { kind, name, .. } => format!("Flux {kind} {}", quote(name)),
         }
     }
 
     fn advice(&self, applications: &[Value]) -> String {
         match self {
-            Manager::Argo { namespace, name } => argo(namespace, name, applications),
-            Manager::Flux {
+            GitOpsOwner::Argo { namespace, name } => argo_advice(namespace, name, applications),
+            GitOpsOwner::Flux {
                 resource,
                 namespace,
                 name,
                 ..
             } if !name.is_empty() && !namespace.is_empty() => {
-                let group = FLUX.iter().find(|(_, one, _)| one == resource);
+                let group = FLUX_KINDS.iter().find(|(_, one, _)| one == resource);
                 let group = group.map_or("", |(group, ..)| group);
                 // Flux reverts other managers' changes to an object that is itself in Git (Flux
                 // FAQ: "Why are kubectl edits rolled back by Flux?").
@@ -111,16 +111,16 @@ impl Manager {
                         .flag("--field-manager=flux-client-side-apply --type=merge")
                         .option("-p", json!({"spec": {"suspend": is}}))
                 };
-                pause(&suspend(true), &suspend(false))
+                pause_advice(&suspend(true), &suspend(false))
             }
-            Manager::Flux { .. } => {
+            GitOpsOwner::Flux { .. } => {
                 "Pause syncing before you restore, and update the source repository to match".into()
             }
         }
     }
 }
 
-fn pause(begin: &ShellCommand, end: &ShellCommand) -> String {
+fn pause_advice(begin: &ShellCommand, end: &ShellCommand) -> String {
     format!(
         "Pause syncing before you restore: {begin}\nAfter updating the source repository, \
      resume syncing: {end}"
@@ -129,10 +129,10 @@ fn pause(begin: &ShellCommand, end: &ShellCommand) -> String {
 
 /// Returns advice for an Argo CD application. Automated sync reverts changes and prunes objects
 /// that are not in the source.
-fn argo(namespace: &str, name: &str, applications: &[Value]) -> String {
+fn argo_advice(namespace: &str, name: &str, applications: &[Value]) -> String {
     let application = applications.iter().find(|application| {
-        let of = text(application, "/metadata/namespace");
-        text(application, "/metadata/name") == name && (namespace.is_empty() || of == namespace)
+        let of = str_at(application, "/metadata/namespace");
+        str_at(application, "/metadata/name") == name && (namespace.is_empty() || of == namespace)
     });
     let Some(application) = application else {
         return "Pause syncing before you restore, and update the source repository to match"
@@ -146,16 +146,16 @@ fn argo(namespace: &str, name: &str, applications: &[Value]) -> String {
     };
     let references = application.pointer("/metadata/ownerReferences");
     let references = references.and_then(Value::as_array).into_iter().flatten();
-    let mut sets = references.filter(|reference| text(reference, "/kind") == "ApplicationSet");
+    let mut sets = references.filter(|reference| str_at(reference, "/kind") == "ApplicationSet");
     if let Some(set) = sets.next() {
         return format!(
             "Before you restore, pause syncing in ApplicationSet {}; pausing only the \
              application has no effect",
-            quote(text(set, "/name"))
+            quote(str_at(set, "/name"))
         );
     }
     // A parent application re-enables syncing on its children.
-    let parent = manager_of(application, applications)
+    let parent = find_gitops_owner(application, applications)
         .filter(|parent| parent.name() != format!("Argo CD application {}", quote(name)));
     if let Some(parent) = parent {
         return format!(
@@ -164,7 +164,7 @@ fn argo(namespace: &str, name: &str, applications: &[Value]) -> String {
             parent.name()
         );
     }
-    let namespace = text(application, "/metadata/namespace");
+    let namespace = str_at(application, "/metadata/namespace");
     let policy = |automated: Value| {
         let patch = json!({"spec": {"syncPolicy": {"automated": automated}}});
         ShellCommand::new("kubectl patch")
@@ -178,21 +178,21 @@ fn argo(namespace: &str, name: &str, applications: &[Value]) -> String {
     let switches: Map<_, _> = switches
         .map(|(name, value)| (name.clone(), value.clone()))
         .collect();
-    pause(&policy(Value::Null), &policy(switches.into()))
+    pause_advice(&policy(Value::Null), &policy(switches.into()))
 }
 
 /// Returns the GitOps applications that manage objects in a plan. `applications` are the Argo CD
 /// Applications that the user can read.
 #[must_use]
-pub fn managers(items: &[Item], applications: &[Value]) -> Vec<Managed> {
+pub fn gitops_warnings(items: &[PlanItem], applications: &[Value]) -> Vec<GitOpsWarning> {
     let written = items
         .iter()
-        .filter(|item| !matches!(item.action, Action::LeaveOut(_)));
-    let mut all: BTreeMap<Manager, usize> = BTreeMap::new();
-    for manager in written.filter_map(|item| manager_of(&item.object, applications)) {
+        .filter(|item| !matches!(item.action, ObjectAction::LeaveOut(_)));
+    let mut all: BTreeMap<GitOpsOwner, usize> = BTreeMap::new();
+    for manager in written.filter_map(|item| find_gitops_owner(&item.object, applications)) {
         *all.entry(manager).or_default() += 1;
     }
-    let managed = all.into_iter().map(|(manager, objects)| Managed {
+    let managed = all.into_iter().map(|(manager, objects)| GitOpsWarning {
         manager: manager.name(),
         objects,
         advice: manager.advice(applications),
@@ -202,14 +202,14 @@ pub fn managers(items: &[Item], applications: &[Value]) -> Vec<Managed> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::item::item_of;
+    use super::super::item::new_plan_item;
     use super::*;
-    use crate::plan::object_id::Id;
+    use crate::plan::object_id::ObjectId;
 
-    fn item(metadata: Value) -> Item {
+    fn item(metadata: Value) -> PlanItem {
         let mut object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata});
         object["metadata"]["namespace"] = "shop".into();
-        item_of(Id::of(&object), Action::Create, object)
+        new_plan_item(ObjectId::from_object(&object), ObjectAction::Create, object)
     }
 
     fn application(sync: Value) -> Value {
@@ -220,13 +220,13 @@ mod tests {
     }
 
     #[test]
-    fn who_would_undo_the_work_is_named_with_the_command_that_pauses_it() {
+    fn reports_owner_with_pause_command() {
         let tracked = item(
             json!({"annotations": {"argocd.argoproj.io/tracking-id": "shop:/ConfigMap:shop/a"}}),
         );
         let labelled = item(json!({"labels": {"app.kubernetes.io/instance": "shop"}}));
         let automated = [application(json!({"automated": {"prune": true}}))];
-        let found = managers(std::slice::from_ref(&tracked), &automated);
+        let found = gitops_warnings(std::slice::from_ref(&tracked), &automated);
         assert_eq!(found[0].manager, "Argo CD application shop");
         let advice = &found[0].advice;
         assert!(
@@ -240,21 +240,25 @@ mod tests {
             "{advice}"
         );
         assert_eq!(
-            managers(std::slice::from_ref(&labelled), &automated).len(),
+            gitops_warnings(std::slice::from_ref(&labelled), &automated).len(),
             1
         );
         // The label alone does not prove that Argo CD manages the object.
-        assert!(managers(&[labelled], &[]).is_empty());
-        let by_hand = managers(std::slice::from_ref(&tracked), &[application(json!({}))]);
+        assert!(gitops_warnings(&[labelled], &[]).is_empty());
+        let by_hand = gitops_warnings(std::slice::from_ref(&tracked), &[application(json!({}))]);
         assert!(by_hand[0].advice.contains("Automated sync is off"));
-        assert!(!managers(&[tracked], &[])[0].advice.contains("kubectl"));
+        assert!(
+            !gitops_warnings(&[tracked], &[])[0]
+                .advice
+                .contains("kubectl")
+        );
     }
 
     #[test]
-    fn a_label_of_somebody_else_never_becomes_a_command() {
+    fn label_values_are_quoted_in_commands() {
         let flux = |name: &str| {
             let labels = json!({"kustomize.toolkit.fluxcd.io/name": name, "kustomize.toolkit.fluxcd.io/namespace": "flux-system"});
-            managers(&[item(json!({"labels": labels}))], &[])
+            gitops_warnings(&[item(json!({"labels": labels}))], &[])
                 .remove(0)
                 .advice
         };

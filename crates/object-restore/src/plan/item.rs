@@ -1,10 +1,10 @@
 //! Defines the plan entry for a single object.
 
-use crate::plan::object_id::Id;
+use crate::plan::object_id::ObjectId;
 use serde_json::Value;
 
 #[derive(Debug, Clone, PartialEq)]
-pub enum Action {
+pub enum ObjectAction {
     Create,
     /// Reverts an existing object to its old content.
     Overwrite,
@@ -16,9 +16,9 @@ pub enum Action {
 
 /// An object and the action planned for it.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Item {
-    pub id: Id,
-    pub action: Action,
+pub struct PlanItem {
+    pub id: ObjectId,
+    pub action: ObjectAction,
     /// The object as it is sent to the API server.
     pub object: Value,
     /// Notes to show to the user.
@@ -33,8 +33,8 @@ pub struct Item {
     pub status: Option<Value>,
 }
 
-pub(super) fn item_of(id: Id, action: Action, object: Value) -> Item {
-    Item {
+pub(super) fn new_plan_item(id: ObjectId, action: ObjectAction, object: Value) -> PlanItem {
+    PlanItem {
         id,
         action,
         object,

@@ -1,19 +1,19 @@
 //! Adjusts objects of specific kinds so that they can be recreated.
 
 use super::metadata::remove_annotations;
-use crate::plan::object_id::{Id, text};
+use crate::plan::object_id::{ObjectId, str_at};
 use serde_json::{Map, Value, json};
 use text::shell::ShellCommand;
 
 /// Removes `field` from the map at the JSON pointer `parent`.
-pub(super) fn remove(object: &mut Value, parent: &str, field: &str) {
+pub(super) fn remove_field(object: &mut Value, parent: &str, field: &str) {
     if let Some(parent) = object.pointer_mut(parent).and_then(Value::as_object_mut) {
         parent.remove(field);
     }
 }
 
 /// Adjusts an object of a built-in kind so that the API server accepts it as new.
-pub(super) fn prepare(object: &mut Value, id: &Id, has_owner: bool) {
+pub(super) fn prepare_for_create(object: &mut Value, id: &ObjectId, has_owner: bool) {
     match (id.group.as_str(), id.kind.as_str()) {
         ("", "Pod") => prepare_pod(object),
         ("batch", "Job") => prepare_job(object),
@@ -23,14 +23,14 @@ pub(super) fn prepare(object: &mut Value, id: &Id, has_owner: bool) {
                 spec.insert("replicas".into(), 0.into());
             }
         }
-        ("", "Secret") if text(object, "/type") == "kubernetes.io/service-account-token" => {
+        ("", "Secret") if str_at(object, "/type") == "kubernetes.io/service-account-token" => {
             // The old token is invalid. If it is absent, the token controller issues a new one.
             remove_annotations(object, &["kubernetes.io/service-account.uid"]);
             for field in ["token", "ca.crt", "namespace"] {
-                remove(object, "/data", field);
+                remove_field(object, "/data", field);
             }
         }
-        ("", "Namespace") => remove(object, "/spec", "finalizers"),
+        ("", "Namespace") => remove_field(object, "/spec", "finalizers"),
         _ => {}
     }
 }
@@ -42,7 +42,7 @@ fn prepare_pod(object: &mut Value) {
         "preemptionPolicy",
         "ephemeralContainers",
     ] {
-        remove(object, "/spec", field);
+        remove_field(object, "/spec", field);
     }
     // Admission injects the token volume and its mounts.
     let is_token = |name: &str| name.starts_with("kube-api-access-");
@@ -50,7 +50,7 @@ fn prepare_pod(object: &mut Value) {
         .pointer_mut("/spec/volumes")
         .and_then(Value::as_array_mut);
     if let Some(volumes) = volumes {
-        volumes.retain(|volume| !is_token(text(volume, "/name")));
+        volumes.retain(|volume| !is_token(str_at(volume, "/name")));
     }
     for containers in ["/spec/containers", "/spec/initContainers"] {
         let containers = object.pointer_mut(containers).and_then(Value::as_array_mut);
@@ -59,7 +59,7 @@ fn prepare_pod(object: &mut Value) {
                 .get_mut("volumeMounts")
                 .and_then(Value::as_array_mut);
             if let Some(mounts) = mounts {
-                mounts.retain(|mount| !is_token(text(mount, "/name")));
+                mounts.retain(|mount| !is_token(str_at(mount, "/name")));
             }
         }
     }
@@ -74,17 +74,17 @@ fn prepare_job(object: &mut Value) {
         "batch.kubernetes.io/job-name",
     ];
     if object.pointer("/spec/manualSelector") != Some(&Value::Bool(true)) {
-        remove(object, "/spec", "selector");
+        remove_field(object, "/spec", "selector");
         for place in ["/metadata/labels", "/spec/template/metadata/labels"] {
             for label in LABELS {
-                remove(object, place, label);
+                remove_field(object, place, label);
             }
         }
     }
 }
 
 /// The result of trying to stop a workload.
-pub(super) enum Stopped {
+pub(super) enum WorkloadStop {
     /// The workload is stopped, and this command starts it.
     By(String),
     /// The workload was already stopped.
@@ -93,7 +93,7 @@ pub(super) enum Stopped {
 }
 
 /// Scales a workload to zero or suspends it.
-pub(super) fn stop(object: &mut Value, id: &Id) -> Stopped {
+pub(super) fn stop_workload(object: &mut Value, id: &ObjectId) -> WorkloadStop {
     let kubectl = |program| {
         ShellCommand::new(program)
             .arg(id)
@@ -102,18 +102,18 @@ pub(super) fn stop(object: &mut Value, id: &Id) -> Stopped {
     let is_scaled_job = id.is("keda.sh", "ScaledJob");
     if is_scaled_job && let Some(metadata) = object.get_mut("metadata") {
         let name = "autoscaling.keda.sh/paused";
-        super::scalers::add(metadata, &json!({"annotations": {name: "true"}}));
-        return Stopped::By(kubectl("kubectl annotate").arg(format!("{name}-")).into());
+        super::scalers::merge_into(metadata, &json!({"annotations": {name: "true"}}));
+        return WorkloadStop::By(kubectl("kubectl annotate").arg(format!("{name}-")).into());
     }
     let Some(spec) = object.get_mut("spec").and_then(Value::as_object_mut) else {
-        return Stopped::Cannot;
+        return WorkloadStop::Cannot;
     };
     if id.is("batch", "CronJob") || id.is("batch", "Job") {
         if spec.insert("suspend".into(), true.into()) == Some(Value::Bool(true)) {
-            return Stopped::Before;
+            return WorkloadStop::Before;
         }
         let patch = json!({"spec": {"suspend": false}});
-        return Stopped::By(kubectl("kubectl patch").option("-p", patch).into());
+        return WorkloadStop::By(kubectl("kubectl patch").option("-p", patch).into());
     }
     let has_number = [
         "Deployment",
@@ -124,12 +124,12 @@ pub(super) fn stop(object: &mut Value, id: &Id) -> Stopped {
     .contains(&id.kind.as_str());
     // Custom workloads, such as Argo Rollouts, can also have a replica count.
     if !(has_number || id.is_custom() && spec.contains_key("replicas")) {
-        return Stopped::Cannot;
+        return WorkloadStop::Cannot;
     }
     let replicas = spec.insert("replicas".into(), 0.into());
     match replicas.and_then(|number| number.as_i64()).unwrap_or(1) {
-        0 => Stopped::Before,
-        replicas => Stopped::By(
+        0 => WorkloadStop::Before,
+        replicas => WorkloadStop::By(
             kubectl("kubectl scale")
                 .option("--replicas=", replicas)
                 .into(),
@@ -148,16 +148,19 @@ pub(super) fn pod_spec(object: &Value) -> Option<&Value> {
     .or_else(|| {
         object
             .get("spec")
-            .filter(|_| text(object, "/kind") == "Pod")
+            .filter(|_| str_at(object, "/kind") == "Pod")
     })
 }
 
 /// Returns whether applying `patch` would leave the object unchanged.
-pub(super) fn has(object: &Value, patch: &Value) -> bool {
+pub(super) fn contains_patch(object: &Value, patch: &Value) -> bool {
     match (object, patch) {
         (Value::Object(object), Value::Object(patch)) => patch.iter().all(|(name, value)| {
             let is_empty = value.as_object().is_some_and(Map::is_empty);
-            is_empty || object.get(name).is_some_and(|own| has(own, value))
+            is_empty
+                || object
+                    .get(name)
+                    .is_some_and(|own| contains_patch(own, value))
         }),
         _ => object == patch,
     }
@@ -166,7 +169,7 @@ pub(super) fn has(object: &Value, patch: &Value) -> bool {
 /// Returns a patch that restores a ServiceAccount onto an existing one, such as `default` in a new
 /// namespace.
 #[must_use]
-pub fn account_patch(object: &Value) -> Value {
+pub fn service_account_patch(object: &Value) -> Value {
     let mut patch = Map::new();
     for field in [
         "secrets",

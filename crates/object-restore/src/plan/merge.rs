@@ -3,16 +3,16 @@
 //! Fields set by users get their old values. Fields set by controllers are kept, because they
 //! reflect the current state of the cluster.
 
-use crate::plan::field_managers::{Entries, Who, Writers};
-use crate::plan::field_precedence::{Side, side_of};
-use crate::plan::object_id::{Id, text};
-use kubernetes_objects::field_diff::below;
+use crate::plan::field_managers::{FieldManagers, FieldOwner, ListKeys};
+use crate::plan::field_precedence::{MergeSide, forced_side};
+use crate::plan::object_id::{ObjectId, str_at};
+use kubernetes_objects::field_diff::join_field_path;
 use serde_json::{Map, Value};
 use std::collections::BTreeSet;
 
 /// A field that differs from its old value but is not reverted.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Kept {
+pub struct UnrevertedField {
     pub field: String,
     /// The live value, or `None` if the field is absent.
     pub value: Option<Value>,
@@ -21,14 +21,14 @@ pub struct Kept {
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub struct Merged {
+pub struct RevertedObject {
     /// The live object with its fields reverted.
     pub object: Value,
-    pub kept: Vec<Kept>,
+    pub kept: Vec<UnrevertedField>,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct How {
+pub(super) struct MergeOptions {
     /// An autoscaler sets the replica count.
     pub(super) is_scaled: bool,
     /// Also revert fields that controllers own.
@@ -36,16 +36,21 @@ pub(super) struct How {
 }
 
 /// `old_fields` are the `managedFields` of `old`, which may have been stripped from it.
-pub(super) fn merge(old: &Value, old_fields: &[Value], live: &Value, how: How) -> Merged {
+pub(super) fn merge(
+    old: &Value,
+    old_fields: &[Value],
+    live: &Value,
+    how: MergeOptions,
+) -> RevertedObject {
     let live_fields = live.pointer("/metadata/managedFields");
     let live_fields = live_fields.and_then(Value::as_array);
-    let place = Place {
-        old: Writers::of(old_fields),
-        live: Writers::of(live_fields.map_or(&[], Vec::as_slice)),
+    let place = PathManagers {
+        old: FieldManagers::from_managed_fields(old_fields),
+        live: FieldManagers::from_managed_fields(live_fields.map_or(&[], Vec::as_slice)),
     };
-    let mut merge = Merge {
-        id: Id::of(live),
-        is_token: text(live, "/type") == "kubernetes.io/service-account-token",
+    let mut merge = FieldMerger {
+        id: ObjectId::from_object(live),
+        is_token: str_at(live, "/type") == "kubernetes.io/service-account-token",
         is_untracked: place.live.is_empty(),
         how,
         kept: Vec::new(),
@@ -55,27 +60,27 @@ pub(super) fn merge(old: &Value, old_fields: &[Value], live: &Value, how: How) -
         let pointer = format!("/metadata/{part}");
         let (old, live) = (old.pointer(&pointer), live.pointer(&pointer));
         let place = place.field("metadata").field(part);
-        let value = merge.settled(&format!("metadata.{part}"), old, live, &place);
+        let value = merge.merge_value(&format!("metadata.{part}"), old, live, &place);
         if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
-            set(metadata, part, value);
+            set_or_remove(metadata, part, value);
         }
     }
     // Other metadata is specific to the live object, and the status describes the present.
     let is_content =
         |name: &&String| !["apiVersion", "kind", "metadata", "status"].contains(&name.as_str());
-    for name in names_of(old.as_object(), live.as_object()).filter(is_content) {
-        let value = merge.settled(name, old.get(name), live.get(name), &place.field(name));
+    for name in union_of_keys(old.as_object(), live.as_object()).filter(is_content) {
+        let value = merge.merge_value(name, old.get(name), live.get(name), &place.field(name));
         if let Some(object) = object.as_object_mut() {
-            set(object, name, value);
+            set_or_remove(object, name, value);
         }
     }
-    Merged {
+    RevertedObject {
         object,
         kept: merge.kept,
     }
 }
 
-fn names_of<'o>(
+fn union_of_keys<'o>(
     old: Option<&'o Map<String, Value>>,
     live: Option<&'o Map<String, Value>>,
 ) -> impl Iterator<Item = &'o String> {
@@ -87,7 +92,7 @@ fn names_of<'o>(
     names.into_iter()
 }
 
-fn set(object: &mut Map<String, Value>, name: &str, value: Option<Value>) {
+fn set_or_remove(object: &mut Map<String, Value>, name: &str, value: Option<Value>) {
     match value {
         Some(value) => object.insert(name.into(), value),
         None => object.remove(name),
@@ -95,21 +100,21 @@ fn set(object: &mut Map<String, Value>, name: &str, value: Option<Value>) {
 }
 
 /// The managers of one path in the old and the live object.
-struct Place<'o> {
-    old: Writers<'o>,
-    live: Writers<'o>,
+struct PathManagers<'o> {
+    old: FieldManagers<'o>,
+    live: FieldManagers<'o>,
 }
 
-impl Place<'_> {
+impl PathManagers<'_> {
     fn field(&self, name: &str) -> Self {
-        Place {
+        PathManagers {
             old: self.old.field(name),
             live: self.live.field(name),
         }
     }
 
     fn entry(&self, entry: &Value) -> Self {
-        Place {
+        PathManagers {
             old: self.old.entry(entry),
             live: self.live.entry(entry),
         }
@@ -117,60 +122,60 @@ impl Place<'_> {
 }
 
 /// The merged value of a field. `Settled(None)` removes the field.
-enum Choice {
+enum FieldChoice {
     Settled(Option<Value>),
     /// The field has no manager, so it follows its siblings.
     Open,
 }
 
-struct Merge {
-    id: Id,
+struct FieldMerger {
+    id: ObjectId,
     is_token: bool,
     /// The live object has no `managedFields`.
     is_untracked: bool,
-    how: How,
-    kept: Vec<Kept>,
+    how: MergeOptions,
+    kept: Vec<UnrevertedField>,
 }
 
-impl Merge {
+impl FieldMerger {
     fn keep(&mut self, path: &str, live: Option<&Value>, by: &str) {
-        self.kept.push(Kept {
+        self.kept.push(UnrevertedField {
             field: path.into(),
             value: live.cloned(),
             by: by.into(),
         });
     }
 
-    fn settled(
+    fn merge_value(
         &mut self,
         path: &str,
         old: Option<&Value>,
         live: Option<&Value>,
-        place: &Place<'_>,
+        place: &PathManagers<'_>,
     ) -> Option<Value> {
-        match self.choice(path, old, live, place) {
-            Choice::Settled(value) => value,
-            Choice::Open => live.cloned(),
+        match self.choose(path, old, live, place) {
+            FieldChoice::Settled(value) => value,
+            FieldChoice::Open => live.cloned(),
         }
     }
 
-    fn choice(
+    fn choose(
         &mut self,
         path: &str,
         old: Option<&Value>,
         live: Option<&Value>,
-        place: &Place<'_>,
-    ) -> Choice {
+        place: &PathManagers<'_>,
+    ) -> FieldChoice {
         if old == live {
-            return Choice::Settled(live.cloned());
+            return FieldChoice::Settled(live.cloned());
         }
         if path == "spec.replicas" && self.how.is_scaled {
             self.keep(path, live, "an autoscaler");
-            return Choice::Settled(live.cloned());
+            return FieldChoice::Settled(live.cloned());
         }
-        match side_of(path, &self.id, live.is_some(), self.is_token) {
-            Some(Side::Old) => return Choice::Settled(old.cloned()),
-            Some(Side::Live) => return Choice::Settled(live.cloned()),
+        match forced_side(path, &self.id, live.is_some(), self.is_token) {
+            Some(MergeSide::Old) => return FieldChoice::Settled(old.cloned()),
+            Some(MergeSide::Live) => return FieldChoice::Settled(live.cloned()),
             None => {}
         }
         let had_any = old.is_some();
@@ -181,8 +186,8 @@ impl Merge {
             _ => None,
         };
         if let (Some(old), Some(now)) = (object(old), object(live)) {
-            let merged = self.object(path, &old, &now, place);
-            return Choice::Settled(match merged == now {
+            let merged = self.merge_map(path, &old, &now, place);
+            return FieldChoice::Settled(match merged == now {
                 true => live.cloned(),
                 false if merged.is_empty() && !had_any => None,
                 false => Some(merged.into()),
@@ -193,37 +198,37 @@ impl Merge {
             None => Some(Vec::new()),
             _ => None,
         };
-        let entries = place.live.entries().or_else(|| place.old.entries());
+        let entries = place.live.list_keys().or_else(|| place.old.list_keys());
         if let (Some(entries), Some(old), Some(now)) = (entries, list(old), list(live))
-            && let (Some(old), Some(now)) = (named(old, &entries), named(now, &entries))
+            && let (Some(old), Some(now)) = (key_entries(old, &entries), key_entries(now, &entries))
         {
-            let merged = self.list(path, &old, &now, place);
-            return Choice::Settled((had_any || !merged.is_empty()).then_some(merged.into()));
+            let merged = self.merge_list(path, &old, &now, place);
+            return FieldChoice::Settled((had_any || !merged.is_empty()).then_some(merged.into()));
         }
-        self.leaf(path, old, live, place)
+        self.merge_leaf(path, old, live, place)
     }
 
-    fn object(
+    fn merge_map(
         &mut self,
         path: &str,
         old: &Map<String, Value>,
         live: &Map<String, Value>,
-        place: &Place<'_>,
+        place: &PathManagers<'_>,
     ) -> Map<String, Value> {
         let mut merged = live.clone();
         let mut open = Vec::new();
-        for name in names_of(Some(old), Some(live)) {
+        for name in union_of_keys(Some(old), Some(live)) {
             let (old, live) = (old.get(name), live.get(name));
-            match self.choice(&below(path, name), old, live, &place.field(name)) {
-                Choice::Settled(value) => set(&mut merged, name, value),
-                Choice::Open => open.push(name),
+            match self.choose(&join_field_path(path, name), old, live, &place.field(name)) {
+                FieldChoice::Settled(value) => set_or_remove(&mut merged, name, value),
+                FieldChoice::Open => open.push(name),
             }
         }
         // Defaults depend on their siblings: `RollingUpdate` has other fields than `Recreate`.
         // Defaults directly under a top-level field can be immutable, so they are kept.
         if merged != *live && path.contains('.') && !is_map(path) {
             for name in open {
-                set(&mut merged, name, old.get(name).cloned());
+                set_or_remove(&mut merged, name, old.get(name).cloned());
             }
         }
         merged
@@ -231,12 +236,12 @@ impl Merge {
 
     /// Merges a list in its old order, as `kubectl apply` does. An entry added since stays after
     /// its current predecessor.
-    fn list(
+    fn merge_list(
         &mut self,
         path: &str,
         old: &[(String, Value)],
         live: &[(String, Value)],
-        place: &Place<'_>,
+        place: &PathManagers<'_>,
     ) -> Vec<Value> {
         let find = |list: &[(String, Value)], name: &str| {
             let found = list.iter().find(|(own, _)| own == name);
@@ -246,14 +251,15 @@ impl Merge {
         for (name, value) in old {
             let now = find(live, name);
             let path = format!("{path}[{name}]");
-            let value = self.settled(&path, Some(value), now.as_ref(), &place.entry(value));
+            let value = self.merge_value(&path, Some(value), now.as_ref(), &place.entry(value));
             merged.extend(value.map(|value| (name, value)));
         }
         let mut before = None;
         for (name, value) in live {
             if find(old, name).is_none() {
                 let path = format!("{path}[{name}]");
-                if let Some(value) = self.settled(&path, None, Some(value), &place.entry(value)) {
+                if let Some(value) = self.merge_value(&path, None, Some(value), &place.entry(value))
+                {
                     let after = merged.iter().position(|(own, _)| Some(*own) == before);
                     merged.insert(after.map_or(0, |at| at + 1), (name, value));
                 }
@@ -266,35 +272,35 @@ impl Merge {
             || self.how.is_whole
             || [&place.old, &place.live]
                 .iter()
-                .any(|writers| writers.who() == Who::Person);
+                .any(|writers| writers.owner() == FieldOwner::Person);
         if !is_by_people {
             merged.sort_by_key(|(name, _)| live.iter().position(|(own, _)| own == *name));
         }
         merged.into_iter().map(|(_, value)| value).collect()
     }
 
-    fn leaf(
+    fn merge_leaf(
         &mut self,
         path: &str,
         old: Option<&Value>,
         live: Option<&Value>,
-        place: &Place<'_>,
-    ) -> Choice {
-        let now = live.map_or(Who::Nobody, |_| place.live.who());
+        place: &PathManagers<'_>,
+    ) -> FieldChoice {
+        let now = live.map_or(FieldOwner::Nobody, |_| place.live.owner());
         // Removals are not tracked, so use the manager that had set the field.
         let who = match now {
-            Who::Nobody if old.is_some() => place.old.who(),
+            FieldOwner::Nobody if old.is_some() => place.old.owner(),
             who => who,
         };
         match who {
-            _ if self.how.is_whole => Choice::Settled(old.cloned()),
-            Who::Person => Choice::Settled(old.cloned()),
-            Who::Program(name) => {
+            _ if self.how.is_whole => FieldChoice::Settled(old.cloned()),
+            FieldOwner::Person => FieldChoice::Settled(old.cloned()),
+            FieldOwner::Program(name) => {
                 self.keep(path, live, name);
-                Choice::Settled(live.cloned())
+                FieldChoice::Settled(live.cloned())
             }
-            Who::Nobody if self.is_untracked => Choice::Settled(old.cloned()),
-            Who::Nobody => Choice::Open,
+            FieldOwner::Nobody if self.is_untracked => FieldChoice::Settled(old.cloned()),
+            FieldOwner::Nobody => FieldChoice::Open,
         }
     }
 }
@@ -309,11 +315,11 @@ fn is_map(path: &str) -> bool {
 }
 
 /// Pairs list entries with their keys. Returns `None` if a key is repeated.
-fn named(list: Vec<Value>, entries: &Entries) -> Option<Vec<(String, Value)>> {
+fn key_entries(list: Vec<Value>, entries: &ListKeys) -> Option<Vec<(String, Value)>> {
     let plain = |value: &Value| value.as_str().map_or(value.to_string(), str::to_string);
     let name_of = |entry: &Value| match entries {
-        Entries::Values => plain(entry),
-        Entries::Named(fields) => {
+        ListKeys::Values => plain(entry),
+        ListKeys::Named(fields) => {
             let values = fields.iter().filter_map(|field| entry.get(field));
             values.map(plain).collect::<Vec<_>>().join("/")
         }
@@ -342,7 +348,7 @@ mod tests {
         })
     }
 
-    fn merged(old: &Value, live: &Value, how: How) -> Merged {
+    fn merged(old: &Value, live: &Value, how: MergeOptions) -> RevertedObject {
         let fields = old["metadata"]["managedFields"].as_array().unwrap().clone();
         merge(old, &fields, live, how)
     }
@@ -356,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn an_image_goes_back_and_what_a_controller_added_to_the_same_pods_stays() {
+    fn reverts_image_and_keeps_injected_fields() {
         let image = json!({".": {}, "f:name": {}, "f:image": {}});
         let by_person = wrote("kubectl-set", owned(json!({"k:{\"name\":\"web\"}": image})));
         let old = deployment(
@@ -381,7 +387,7 @@ mod tests {
                 ),
             ],
         );
-        let result = merged(&old, &live, How::default());
+        let result = merged(&old, &live, MergeOptions::default());
         live["spec"] = containers(json!([
             {"name": "proxy", "image": "p"}, {"name": "web", "image": "a", "resources": {"cpu": 2}}
         ]));
@@ -390,21 +396,21 @@ mod tests {
         let of = |name: &str| format!("spec.template.spec.containers[{name}]");
         assert_eq!(kept, [of("web") + ".resources", of("proxy")]);
         assert_eq!(result.kept[0].by, "injector");
-        let whole = How {
+        let whole = MergeOptions {
             is_whole: true,
-            ..How::default()
+            ..MergeOptions::default()
         };
         assert_eq!(merged(&old, &live, whole).object["spec"], old["spec"]);
     }
 
     #[test]
-    fn replicas_go_back_unless_an_autoscaler_decides_about_them() {
+    fn reverts_replicas_unless_autoscaled() {
         let by = |name: &str| vec![wrote(name, json!({"f:spec": {"f:replicas": {}}}))];
         let old = deployment(json!({"replicas": 3}), by("kubectl-create"));
         let replicas = |live: &Value, is_scaled: bool| {
-            let how = How {
+            let how = MergeOptions {
                 is_scaled,
-                ..How::default()
+                ..MergeOptions::default()
             };
             merged(&old, live, how).object["spec"]["replicas"].clone()
         };
@@ -416,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_do_not_start_again_only_because_a_person_had_restarted_them() {
+    fn keeps_restart_annotation() {
         let template = |annotations: Value| json!({"template": {"metadata": annotations}});
         let restart = json!({"f:spec": {"f:template": {"f:metadata": {"f:annotations": {".": {}, "f:kubectl.kubernetes.io/restartedAt": {}, "f:note": {}}}}}});
         let old = deployment(template(json!({})), Vec::new());
@@ -424,12 +430,12 @@ mod tests {
             json!({"annotations": {"kubectl.kubernetes.io/restartedAt": "now", "note": "x"}});
         let live = deployment(template(note), vec![wrote("kubectl-rollout", restart)]);
         let annotations = json!({"annotations": {"kubectl.kubernetes.io/restartedAt": "now"}});
-        let result = merged(&old, &live, How::default());
+        let result = merged(&old, &live, MergeOptions::default());
         assert_eq!(result.object["spec"], template(annotations));
     }
 
     #[test]
-    fn the_status_labels_of_controllers_and_a_renewed_certificate_stay() {
+    fn keeps_status_and_controller_owned_fields() {
         let object = |status: &str, labels: Value, bundle: &str, managed: Vec<Value>| {
             json!({
                 "apiVersion": "shop.example/v1", "kind": "Widget",
@@ -456,18 +462,18 @@ mod tests {
                 wrote("kubectl-label", label("f:mine")),
             ],
         );
-        let result = merged(&old, &live, How::default()).object;
+        let result = merged(&old, &live, MergeOptions::default()).object;
         assert_eq!(result["status"], "live");
         assert_eq!(result["webhooks"], live["webhooks"]);
         assert_eq!(
             result["metadata"]["labels"],
             json!({"team": "a", "by": "operator"})
         );
-        assert_eq!(merged(&live, &live, How::default()).object, live);
+        assert_eq!(merged(&live, &live, MergeOptions::default()).object, live);
     }
 
     #[test]
-    fn defaults_follow_what_a_person_has_set_beside_them() {
+    fn defaults_follow_reverted_siblings() {
         let strategy = |strategy: Value| json!({"strategy": strategy});
         let recreate = json!({"f:spec": {"f:strategy": {"f:type": {}}}});
         let old = deployment(
@@ -479,12 +485,12 @@ mod tests {
             strategy(rolling),
             vec![wrote("helm", json!({"f:spec": {"f:replicas": {}}}))],
         );
-        let result = merged(&old, &live, How::default());
+        let result = merged(&old, &live, MergeOptions::default());
         assert_eq!(result.object["spec"], old["spec"]);
     }
 
     #[test]
-    fn a_service_gets_its_old_ports_back_and_keeps_its_address() {
+    fn service_reverts_node_ports_and_keeps_cluster_ip() {
         let service = |address: &str, port: i32| {
             let ports = json!({"f:spec": {"f:ports": {"k:{\"port\":80,\"protocol\":\"TCP\"}": {".": {}, "f:port": {}}}}});
             json!({
@@ -493,12 +499,16 @@ mod tests {
                 "spec": {"clusterIP": address, "ports": [{"port": 80, "protocol": "TCP", "nodePort": port}]},
             })
         };
-        let result = merged(&service("a", 30080), &service("b", 31000), How::default());
+        let result = merged(
+            &service("a", 30080),
+            &service("b", 31000),
+            MergeOptions::default(),
+        );
         assert_eq!(result.object["spec"], service("b", 30080)["spec"]);
     }
 
     #[test]
-    fn a_pod_that_was_made_again_keeps_its_account() {
+    fn recreated_pod_keeps_token_volume() {
         let pod = |volume: &str| {
             let mount = json!({"name": volume, "mountPath": "/var/run/secrets/kubernetes.io/serviceaccount"});
             let mounts = json!({"f:volumeMounts": {"k:{\"mountPath\":\"/var/run/secrets/kubernetes.io/serviceaccount\"}": {}}});
@@ -512,12 +522,12 @@ mod tests {
             })
         };
         let live = pod("kube-api-access-b");
-        let result = merged(&pod("kube-api-access-a"), &live, How::default());
+        let result = merged(&pod("kube-api-access-a"), &live, MergeOptions::default());
         assert_eq!(result.object, live);
     }
 
     #[test]
-    fn a_token_and_the_volume_of_a_claim_stay() {
+    fn keeps_token_and_volume_binding() {
         let object = |kind: &str, rest: Value| {
             let mut object = rest;
             object["apiVersion"] = "v1".into();
@@ -538,7 +548,7 @@ mod tests {
             )
         };
         for (old, live) in [(token("a"), token("b")), (claim("a"), claim("b"))] {
-            assert_eq!(merged(&old, &live, How::default()).object, live);
+            assert_eq!(merged(&old, &live, MergeOptions::default()).object, live);
         }
     }
 }

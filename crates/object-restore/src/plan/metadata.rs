@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 /// The API server reassigns or rejects these fields.
-const OLD_LIFE: [&str; 9] = [
+const SERVER_ASSIGNED_FIELDS: [&str; 9] = [
     "uid",
     "resourceVersion",
     "creationTimestamp",
@@ -15,11 +15,11 @@ const OLD_LIFE: [&str; 9] = [
     "managedFields",
 ];
 /// These finalizers would set the propagation policy of the next deletion.
-const OF_DELETION: [&str; 2] = ["foregroundDeletion", "orphan"];
+const DELETION_FINALIZERS: [&str; 2] = ["foregroundDeletion", "orphan"];
 
 /// Fields that are removed before an object is created, and restored afterward.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(super) struct TakenOut {
+pub(super) struct DeferredFields {
     /// Without these, the restore would own every field, and Argo CD or Flux could not remove any.
     pub(super) managed_fields: Vec<Value>,
     pub(super) owners: Vec<Value>,
@@ -28,21 +28,24 @@ pub(super) struct TakenOut {
 }
 
 /// Removes the status and the metadata that a new object cannot have.
-pub(super) fn clean(object: &mut Value) -> TakenOut {
+pub(super) fn strip_metadata(object: &mut Value) -> DeferredFields {
     let list = |value: Option<Value>| match value {
         Some(Value::Array(all)) => all,
         _ => Vec::new(),
     };
-    let mut taken = TakenOut::default();
+    let mut taken = DeferredFields::default();
     if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
         taken.managed_fields = list(metadata.remove("managedFields"));
         taken.owners = list(metadata.remove("ownerReferences"));
-        for field in OLD_LIFE {
+        for field in SERVER_ASSIGNED_FIELDS {
             metadata.remove(field);
         }
         let finalizers = metadata.get_mut("finalizers").and_then(Value::as_array_mut);
         if let Some(finalizers) = finalizers {
-            finalizers.retain(|one| one.as_str().is_none_or(|one| !OF_DELETION.contains(&one)));
+            finalizers.retain(|one| {
+                one.as_str()
+                    .is_none_or(|one| !DELETION_FINALIZERS.contains(&one))
+            });
         }
     }
     taken.status = object

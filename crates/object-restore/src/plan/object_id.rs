@@ -3,14 +3,14 @@
 use serde_json::Value;
 
 /// Returns the string at a JSON pointer, or `""` if there is none.
-pub(super) fn text<'v>(object: &'v Value, pointer: &str) -> &'v str {
+pub(super) fn str_at<'v>(object: &'v Value, pointer: &str) -> &'v str {
     let value = object.pointer(pointer);
     value.and_then(Value::as_str).unwrap_or_default()
 }
 
 /// The group, kind, namespace and name of an object.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Id {
+pub struct ObjectId {
     /// Empty for the core group.
     pub group: String,
     pub kind: String,
@@ -19,19 +19,19 @@ pub struct Id {
     pub name: String,
 }
 
-impl Id {
+impl ObjectId {
     #[must_use]
-    pub fn of(object: &Value) -> Self {
-        Id {
-            group: group_of(text(object, "/apiVersion")).into(),
-            kind: text(object, "/kind").into(),
-            namespace: text(object, "/metadata/namespace").into(),
-            name: text(object, "/metadata/name").into(),
+    pub fn from_object(object: &Value) -> Self {
+        ObjectId {
+            group: api_group(str_at(object, "/apiVersion")).into(),
+            kind: str_at(object, "/kind").into(),
+            namespace: str_at(object, "/metadata/namespace").into(),
+            name: str_at(object, "/metadata/name").into(),
         }
     }
 
-    pub(super) fn of_volume(name: &str) -> Self {
-        Id {
+    pub(super) fn for_volume(name: &str) -> Self {
+        ObjectId {
             group: String::new(),
             kind: "PersistentVolume".into(),
             namespace: String::new(),
@@ -41,12 +41,12 @@ impl Id {
 
     /// Returns the two possible targets of an owner reference: namespaced and cluster-scoped.
     #[must_use]
-    pub fn owners(&self, reference: &Value) -> [Self; 2] {
-        [self.namespace.as_str(), ""].map(|namespace| Id {
-            group: group_of(text(reference, "/apiVersion")).into(),
-            kind: text(reference, "/kind").into(),
+    pub fn owner_candidates(&self, reference: &Value) -> [Self; 2] {
+        [self.namespace.as_str(), ""].map(|namespace| ObjectId {
+            group: api_group(str_at(reference, "/apiVersion")).into(),
+            kind: str_at(reference, "/kind").into(),
             namespace: namespace.into(),
-            name: text(reference, "/name").into(),
+            name: str_at(reference, "/name").into(),
         })
     }
 
@@ -61,7 +61,7 @@ impl Id {
     }
 }
 
-impl std::fmt::Display for Id {
+impl std::fmt::Display for ObjectId {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let dot = if self.group.is_empty() { "" } else { "." };
         write!(
@@ -74,6 +74,6 @@ impl std::fmt::Display for Id {
     }
 }
 
-fn group_of(api_version: &str) -> &str {
+fn api_group(api_version: &str) -> &str {
     api_version.split_once('/').map_or("", |(group, _)| group)
 }

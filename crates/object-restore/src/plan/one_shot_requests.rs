@@ -3,11 +3,11 @@
 //! Controllers track progress in the status, which a recreated object lacks, so the task would run
 //! again. These objects are skipped whether or not the task had finished.
 
-use crate::plan::object_id::{Id, text};
+use crate::plan::object_id::{ObjectId, str_at};
 use serde_json::Value;
 
 /// One-off kinds that are matched by both group and kind.
-const OF_A_GROUP: [(&str, &str); 28] = [
+const ONE_SHOT_KINDS: [(&str, &str); 28] = [
     ("", "Pod"),
     ("batch", "Job"),
     ("certificates.k8s.io", "PodCertificateRequest"),
@@ -38,7 +38,7 @@ const OF_A_GROUP: [(&str, &str); 28] = [
     ("snapshot.storage.k8s.io", "VolumeSnapshotContent"),
 ];
 /// Suffixes of one-off kinds in any group, as in `PipelineRun` or `VolumeSnapshot`.
-const ENDINGS: [&str; 8] = [
+const ONE_SHOT_SUFFIXES: [&str; 8] = [
     "Backup",
     "Restore",
     "Run",
@@ -49,7 +49,7 @@ const ENDINGS: [&str; 8] = [
     "PGUpgrade",
 ];
 /// Long-lived kinds that look like one-off tasks, such as backup settings.
-const LASTING: [(&str, &str); 4] = [
+const LONG_LIVED_KINDS: [(&str, &str); 4] = [
     ("lifeboat.etcd.io", "Backup"),
     ("config.openshift.io", "Backup"),
     // Its phase is `Succeeded` for as long as the operator is installed.
@@ -57,9 +57,9 @@ const LASTING: [(&str, &str); 4] = [
     ("operators.coreos.com", "OperatorCondition"),
 ];
 /// Prefixes of kinds that schedule recurring tasks.
-const RECURRING: [&str; 4] = ["Scheduled", "Cron", "Recurring", "Periodic"];
+const RECURRING_PREFIXES: [&str; 4] = ["Scheduled", "Cron", "Recurring", "Periodic"];
 
-const BEGINNINGS: [&str; 6] = [
+const START_TIME_FIELDS: [&str; 6] = [
     "startTime",
     "startTimestamp",
     "startedAt",
@@ -67,7 +67,7 @@ const BEGINNINGS: [&str; 6] = [
     "startedTime",
     "start",
 ];
-const ENDS: [&str; 9] = [
+const END_TIME_FIELDS: [&str; 9] = [
     "completionTime",
     "completionTimestamp",
     "completedAt",
@@ -78,7 +78,7 @@ const ENDS: [&str; 9] = [
     "stoppedAt",
     "end",
 ];
-const ENDED: [&str; 6] = [
+const TERMINAL_PHASES: [&str; 6] = [
     "complete",
     "completed",
     "succeeded",
@@ -91,24 +91,28 @@ const ENDED: [&str; 6] = [
 ///
 /// `has_workload` is whether the object owns a long-running workload, in which case its status is
 /// ignored.
-pub(super) fn is_request(object: &Value, id: &Id, has_workload: bool) -> bool {
+pub(super) fn is_one_shot(object: &Value, id: &ObjectId, has_workload: bool) -> bool {
     let is_one_of = |all: &[(&str, &str)]| all.iter().any(|(group, kind)| id.is(group, kind));
     if id.is("", "Pod") {
-        return ["Never", "OnFailure"].contains(&text(object, "/spec/restartPolicy"));
+        return ["Never", "OnFailure"].contains(&str_at(object, "/spec/restartPolicy"));
     }
-    if is_one_of(&OF_A_GROUP) {
+    if is_one_of(&ONE_SHOT_KINDS) {
         return true;
     }
-    let is_recurring = RECURRING.iter().any(|start| id.kind.starts_with(start));
-    if is_one_of(&LASTING) || is_recurring || has_schedule(object) {
+    let is_recurring = RECURRING_PREFIXES
+        .iter()
+        .any(|start| id.kind.starts_with(start));
+    if is_one_of(&LONG_LIVED_KINDS) || is_recurring || has_schedule(object) {
         return false;
     }
-    let is_named_so = ENDINGS.iter().any(|ending| id.kind.ends_with(ending));
+    let is_named_so = ONE_SHOT_SUFFIXES
+        .iter()
+        .any(|ending| id.kind.ends_with(ending));
     let is_of_snapshots = id.group.ends_with("snapshot.storage.k8s.io");
     if (id.is_custom() || is_of_snapshots) && is_named_so {
         return true;
     }
-    id.is_custom() && !has_workload && object.get("status").is_some_and(speaks_of_an_end)
+    id.is_custom() && !has_workload && object.get("status").is_some_and(is_terminal_status)
 }
 
 /// Looks for `schedule` in `spec` or one level deeper. Some kinds can be one-off or scheduled.
@@ -122,19 +126,19 @@ fn has_schedule(object: &Value) -> bool {
     })
 }
 
-fn speaks_of_an_end(status: &Value) -> bool {
+fn is_terminal_status(status: &Value) -> bool {
     let has = |names: &[&str]| {
         let mut values = names.iter().filter_map(|name| status.get(name));
         values.any(|value| !value.is_null())
     };
-    let is_end = |word: &str| ENDED.contains(&word.to_ascii_lowercase().as_str());
+    let is_end = |word: &str| TERMINAL_PHASES.contains(&word.to_ascii_lowercase().as_str());
     let conditions = status.get("conditions").and_then(Value::as_array);
     let mut conditions = conditions.into_iter().flatten();
-    (has(&BEGINNINGS) && has(&ENDS))
+    (has(&START_TIME_FIELDS) && has(&END_TIME_FIELDS))
         || ["/phase", "/state"]
             .iter()
-            .any(|at| is_end(text(status, at)))
-        || conditions.any(|one| is_end(text(one, "/type")) && text(one, "/status") == "True")
+            .any(|at| is_end(str_at(status, at)))
+        || conditions.any(|one| is_end(str_at(one, "/type")) && str_at(one, "/status") == "True")
 }
 
 #[cfg(test)]
@@ -146,11 +150,11 @@ mod tests {
         let mut object = rest;
         object["apiVersion"] = api_version.into();
         object["kind"] = kind.into();
-        is_request(&object, &Id::of(&object), false)
+        is_one_shot(&object, &ObjectId::from_object(&object), false)
     }
 
     #[test]
-    fn what_asks_for_work_is_known_by_its_kind_whether_it_had_ended_or_not() {
+    fn recognizes_one_shot_kinds() {
         for (api_version, kind) in [
             ("pxc.percona.com/v1", "PerconaXtraDBClusterRestore"),
             ("velero.io/v1", "Restore"),
@@ -173,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn what_lasts_comes_back_although_its_name_is_similar() {
+    fn similar_long_lived_kinds_are_not_one_shot() {
         for (api_version, kind, spec) in [
             ("velero.io/v1", "BackupStorageLocation", json!({})),
             ("velero.io/v1", "BackupRepository", json!({})),
@@ -212,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_kind_asks_for_work_if_its_status_speaks_of_an_end() {
+    fn unknown_kind_with_terminal_status_is_one_shot() {
         let unknown = |status: Value| is("shop.example/v1", "Copy", json!({"status": status}));
         for status in [
             json!({"phase": "Done"}),
@@ -233,6 +237,6 @@ mod tests {
         }
         // A failed database is still long-lived.
         let object = json!({"apiVersion": "mongodb.com/v1", "kind": "MongoDB", "status": {"phase": "Failed"}});
-        assert!(!is_request(&object, &Id::of(&object), true));
+        assert!(!is_one_shot(&object, &ObjectId::from_object(&object), true));
     }
 }

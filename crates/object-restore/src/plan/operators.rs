@@ -1,11 +1,11 @@
 //! Handles custom resources whose operators would initialize an empty volume, such as CloudNativePG
 //! clusters.
 
-use super::scalers::add;
-use super::volumes::used_claim;
-use crate::plan::field_managers::programs;
-use crate::plan::object_id::Id;
-use crate::plan::options::Wishes;
+use super::scalers::merge_into;
+use super::volumes::first_used_claim;
+use crate::plan::field_managers::controllers_under;
+use crate::plan::object_id::ObjectId;
+use crate::plan::options::ObjectRestoreOptions;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use text::shell::ShellCommand;
@@ -14,24 +14,27 @@ use text::shell::ShellCommand;
 ///
 /// These are the custom resource, its claims and the workloads derived from it. A workload without
 /// an operator is stopped instead. `empty` holds the claims whose data is lost.
-pub(super) fn waiting(
+pub(super) fn blocked_by_missing_data(
     past: &[Value],
-    live: &BTreeMap<Id, Value>,
+    live: &BTreeMap<ObjectId, Value>,
     empty: &BTreeSet<(String, String)>,
-    wishes: &Wishes,
-) -> BTreeMap<Id, String> {
-    let objects: BTreeMap<_, _> = past.iter().map(|object| (Id::of(object), object)).collect();
+    wishes: &ObjectRestoreOptions,
+) -> BTreeMap<ObjectId, String> {
+    let objects: BTreeMap<_, _> = past
+        .iter()
+        .map(|object| (ObjectId::from_object(object), object))
+        .collect();
     let mut waiting = BTreeMap::new();
-    let mut claims_of: BTreeMap<Id, BTreeSet<&str>> = BTreeMap::new();
+    let mut claims_of: BTreeMap<ObjectId, BTreeSet<&str>> = BTreeMap::new();
     for (id, object) in &objects {
         let is_claim = id.is("", "PersistentVolumeClaim");
         let own = (id.namespace.clone(), id.name.clone());
         let claim = match is_claim {
             true => empty.get(&own).map(|(_, name)| name.as_str()),
-            false => used_claim(object, id, empty),
+            false => first_used_claim(object, id, empty),
         };
         let Some(claim) = claim else { continue };
-        let above = owners(id, &objects);
+        let above = transitive_owners(id, &objects);
         let resource = above
             .iter()
             .rfind(|owner| owner.is_custom() && !live.contains_key(owner));
@@ -39,7 +42,7 @@ pub(super) fn waiting(
             continue;
         };
         let waits = format!("{resource} must be restored first");
-        let claim_id = Id {
+        let claim_id = ObjectId {
             group: String::new(),
             kind: "PersistentVolumeClaim".into(),
             namespace: id.namespace.clone(),
@@ -78,8 +81,10 @@ pub(super) fn waiting(
 }
 
 /// Returns whether the operator adopts this claim only if it has no owner, as CloudNativePG does.
-pub(super) fn adopts(claim: &Id, owners: &[Value]) -> bool {
-    let mut named = owners.iter().flat_map(|reference| claim.owners(reference));
+pub(super) fn adopts_only_unowned(claim: &ObjectId, owners: &[Value]) -> bool {
+    let mut named = owners
+        .iter()
+        .flat_map(|reference| claim.owner_candidates(reference));
     claim.is("", "PersistentVolumeClaim") && named.any(|owner| owner.group == "postgresql.cnpg.io")
 }
 
@@ -87,9 +92,9 @@ pub(super) fn adopts(claim: &Id, owners: &[Value]) -> bool {
 /// brokers would reject their old disks.
 ///
 /// Returns the status to restore before resuming, and a note with the command to resume.
-pub(super) fn pause(
+pub(super) fn pause_kafka(
     object: &mut Value,
-    id: &Id,
+    id: &ObjectId,
     status: Option<&Value>,
 ) -> Option<(Value, String)> {
     const PAUSED: &str = "strimzi.io/pause-reconciliation";
@@ -102,7 +107,7 @@ pub(super) fn pause(
         Some(annotations.get(PAUSED)? == "true")
     };
     if is_paused(object) != Some(true) {
-        add(
+        merge_into(
             object,
             &json!({"metadata": {"annotations": {PAUSED: "true"}}}),
         );
@@ -125,7 +130,11 @@ pub(super) fn pause(
 ///
 /// The same controller must have written the resource and the pod template, and the workload must
 /// carry the resource's name as its own name or in a label.
-fn founder(id: &Id, object: &Value, objects: &BTreeMap<Id, &Value>) -> Option<Id> {
+fn infer_owner(
+    id: &ObjectId,
+    object: &Value,
+    objects: &BTreeMap<ObjectId, &Value>,
+) -> Option<ObjectId> {
     // Checks only the template, because autoscalers write the replica count.
     const TEMPLATE: &str = "/f:spec/f:template";
     if id.is_custom() {
@@ -138,12 +147,12 @@ fn founder(id: &Id, object: &Value, objects: &BTreeMap<Id, &Value>) -> Option<Id
         let mut values = labels.into_iter().flat_map(|labels| labels.values());
         id.name == name || values.any(|value| value == name)
     };
-    let is_founder = |(other, resource): &(&Id, &&Value)| {
+    let is_founder = |(other, resource): &(&ObjectId, &&Value)| {
         other.is_custom()
             && other.namespace == id.namespace
             && is_named(&other.name)
-            && programs(resource, "")
-                .any(|one| programs(object, TEMPLATE).any(|other| other == one))
+            && controllers_under(resource, "")
+                .any(|one| controllers_under(object, TEMPLATE).any(|other| other == one))
     };
     objects
         .iter()
@@ -152,7 +161,10 @@ fn founder(id: &Id, object: &Value, objects: &BTreeMap<Id, &Value>) -> Option<Id
 }
 
 /// Returns the known transitive owners of an object.
-fn owners<'o>(id: &'o Id, objects: &BTreeMap<Id, &'o Value>) -> Vec<Id> {
+fn transitive_owners<'o>(
+    id: &'o ObjectId,
+    objects: &BTreeMap<ObjectId, &'o Value>,
+) -> Vec<ObjectId> {
     let mut found = Vec::new();
     let mut next = vec![id.clone()];
     while let Some(id) = next.pop() {
@@ -160,11 +172,11 @@ fn owners<'o>(id: &'o Id, objects: &BTreeMap<Id, &'o Value>) -> Vec<Id> {
         let references = object.and_then(|object| object.pointer("/metadata/ownerReferences"));
         let references = references.and_then(Value::as_array);
         if references.is_none_or(Vec::is_empty) {
-            found.extend(object.and_then(|object| founder(&id, object, objects)));
+            found.extend(object.and_then(|object| infer_owner(&id, object, objects)));
             continue;
         }
         for reference in references.into_iter().flatten() {
-            let named = id.owners(reference);
+            let named = id.owner_candidates(reference);
             let known = named.into_iter().find(|owner| objects.contains_key(owner));
             // Corrupt owner references can form a cycle.
             if let Some(owner) = known.filter(|owner| !found.contains(owner)) {

@@ -1,9 +1,9 @@
 //! Defines the user's options for an object restore.
 
-use crate::plan::object_id::Id;
+use crate::plan::object_id::ObjectId;
 
 #[derive(Debug, Clone, Default)]
-pub struct Wishes {
+pub struct ObjectRestoreOptions {
     /// Revert existing objects to their old content.
     pub overwrite: bool,
     /// With `overwrite`, also revert fields that controllers own.
@@ -16,8 +16,8 @@ pub struct Wishes {
     pub with_status: bool,
 }
 
-impl Wishes {
-    pub(super) fn includes(&self, id: &Id) -> bool {
+impl ObjectRestoreOptions {
+    pub(super) fn includes(&self, id: &ObjectId) -> bool {
         self.include.iter().any(|wanted| {
             wanted.eq_ignore_ascii_case(&id.kind) || wanted.eq_ignore_ascii_case(&id.group)
         })

@@ -1,12 +1,12 @@
 //! Defines the order in which objects are created.
 
-use crate::plan::object_id::Id;
+use crate::plan::object_id::ObjectId;
 
 /// Returns the position of an object's kind in the creation order.
 ///
 /// Dependencies come first. Quotas, which would be enforced too early, and webhooks, which could
 /// reject other objects, come last.
-pub(super) fn step(id: &Id) -> usize {
+pub(super) fn creation_rank(id: &ObjectId) -> usize {
     const STEPS: [&[&str]; 13] = [
         &["CustomResourceDefinition"],
         &["Namespace"],

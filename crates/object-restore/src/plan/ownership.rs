@@ -3,10 +3,10 @@
 
 use serde_json::{Map, Value, json};
 
-type Fields = Map<String, Value>;
+type FieldSet = Map<String, Value>;
 
 /// Makes the implicit `.` of a leaf field explicit.
-fn normal(fields: &Fields) -> Fields {
+fn normalize(fields: &FieldSet) -> FieldSet {
     match fields.is_empty() {
         true => Map::from_iter([(".".to_string(), json!({}))]),
         false => fields.clone(),
@@ -14,11 +14,11 @@ fn normal(fields: &Fields) -> Fields {
 }
 
 /// Applies `combine` to each child of `one` and the matching child of `other`.
-fn combined(
-    one: &Fields,
-    other: &Fields,
-    combine: &dyn Fn(&Fields, Option<&Fields>) -> Option<Fields>,
-) -> Fields {
+fn combine_children(
+    one: &FieldSet,
+    other: &FieldSet,
+    combine: &dyn Fn(&FieldSet, Option<&FieldSet>) -> Option<FieldSet>,
+) -> FieldSet {
     let steps = one.iter().filter_map(|(step, below)| {
         let other = other.get(step).and_then(Value::as_object);
         let below = combine(below.as_object()?, other)?;
@@ -27,32 +27,32 @@ fn combined(
     steps.collect()
 }
 
-fn shared(one: &Fields, other: &Fields) -> Fields {
-    combined(one, other, &|one, other| {
-        let (one, other) = (normal(one), normal(other?));
+fn intersect_fields(one: &FieldSet, other: &FieldSet) -> FieldSet {
+    combine_children(one, other, &|one, other| {
+        let (one, other) = (normalize(one), normalize(other?));
         if one.contains_key(".") && one.len() == 1 {
             return other.contains_key(".").then(Map::new);
         }
-        let below = shared(&one, &other);
+        let below = intersect_fields(&one, &other);
         (!below.is_empty()).then_some(below)
     })
 }
 
-fn without(one: &Fields, other: &Fields) -> Fields {
-    combined(one, other, &|one, other| {
+fn subtract_fields(one: &FieldSet, other: &FieldSet) -> FieldSet {
+    combine_children(one, other, &|one, other| {
         let Some(other) = other else {
             return Some(one.clone());
         };
-        let (mut one, other) = (normal(one), normal(other));
+        let (mut one, other) = (normalize(one), normalize(other));
         if other.contains_key(".") {
             one.remove(".");
         }
-        let below = without(&one, &other);
+        let below = subtract_fields(&one, &other);
         (!below.is_empty()).then_some(below)
     })
 }
 
-fn add(to: &mut Fields, more: &Fields) {
+fn extend_fields(to: &mut FieldSet, more: &FieldSet) {
     for (step, below) in more {
         let more = below.as_object().cloned().unwrap_or_default();
         match to.get_mut(step).and_then(Value::as_object_mut) {
@@ -60,8 +60,8 @@ fn add(to: &mut Fields, more: &Fields) {
                 to.insert(step.clone(), below.clone());
             }
             Some(own) if *own != more => {
-                *own = normal(own);
-                add(own, &normal(&more));
+                *own = normalize(own);
+                extend_fields(own, &normalize(&more));
             }
             Some(_) => {}
         }
@@ -71,7 +71,7 @@ fn add(to: &mut Fields, more: &Fields) {
 /// Returns new `managedFields` for an object that `writer` has just reverted, in which the managers
 /// that had applied a field own it again. Returns `None` if there are none.
 #[must_use]
-pub fn given_back(old: &[Value], now: &[Value], writer: &str) -> Option<Vec<Value>> {
+pub fn reassign_applied_fields(old: &[Value], now: &[Value], writer: &str) -> Option<Vec<Value>> {
     let fields_of = |entry: &Value| entry.get("fieldsV1").and_then(Value::as_object).cloned();
     let is_same = |one: &Value, other: &Value| {
         ["manager", "operation", "subresource", "apiVersion"]
@@ -88,17 +88,17 @@ pub fn given_back(old: &[Value], now: &[Value], writer: &str) -> Option<Vec<Valu
     let (written, time) = (fields_of(&entry)?, entry.get("time").cloned());
     let mut rest = written.clone();
     for had in old.iter().filter(|entry| entry["operation"] == "Apply") {
-        let back = shared(&written, &fields_of(had)?);
+        let back = intersect_fields(&written, &fields_of(had)?);
         if back.is_empty() {
             continue;
         }
-        rest = without(&rest, &back);
+        rest = subtract_fields(&rest, &back);
         let mut owner = had.clone();
         let mut fields = back;
         if let Some(at) = all.iter().position(|entry| is_same(entry, had)) {
             owner = all.remove(at);
             let mut own = fields_of(&owner)?;
-            add(&mut own, &fields);
+            extend_fields(&mut own, &fields);
             fields = own;
         }
         let owner = owner.as_object_mut()?;
@@ -123,7 +123,7 @@ pub fn given_back(old: &[Value], now: &[Value], writer: &str) -> Option<Vec<Valu
 /// Returns `managedFields` for a recreated object: its old managers plus any that have written
 /// since, except `us`, the manager that restored it.
 #[must_use]
-pub fn with_old_writers(old: &[Value], live: &Value, us: &str) -> Vec<Value> {
+pub fn merge_old_managers(old: &[Value], live: &Value, us: &str) -> Vec<Value> {
     let fields = live.pointer("/metadata/managedFields");
     let fields = fields.and_then(Value::as_array).into_iter().flatten();
     let mut all: Vec<_> = fields
@@ -143,7 +143,7 @@ pub fn with_old_writers(old: &[Value], live: &Value, us: &str) -> Vec<Value> {
                 if let (Some(fields), Some(old)) =
                     (one.get_mut("fieldsV1").and_then(Value::as_object_mut), old)
                 {
-                    add(fields, old);
+                    extend_fields(fields, old);
                 }
             }
         }
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tool_that_had_applied_a_field_can_change_it_again() {
+    fn applied_fields_return_to_their_manager() {
         let list = |name: &str, fields: Value| json!({"f:list": {name: fields}});
         let old = [
             entry(
@@ -178,7 +178,7 @@ mod tests {
                 json!({"f:data": {"f:a": {}, "f:c": {}}, "f:list": {"k:1": {"f:image": {}}}}),
             ),
         ];
-        let given = given_back(&old, &now, "us").unwrap();
+        let given = reassign_applied_fields(&old, &now, "us").unwrap();
         let mut expected = json!({"f:data": {"f:a": {}, "f:b": {}}});
         let image = list("k:1", json!({"f:image": {}}));
         expected["f:list"] = image["f:list"].clone();
@@ -186,6 +186,6 @@ mod tests {
         let rest = json!({"f:data": {"f:c": {}}});
         assert_eq!(given[1], entry("us", "Update", rest));
         assert_eq!(given.len(), 2);
-        assert_eq!(given_back(&old[1..], &now, "us"), None);
+        assert_eq!(reassign_applied_fields(&old[1..], &now, "us"), None);
     }
 }

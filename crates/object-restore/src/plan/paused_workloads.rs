@@ -3,32 +3,32 @@
 
 use super::kinds;
 use super::scalers;
-use super::volumes::{Volume, Volumes, used_claim, used_claims};
-use crate::plan::object_id::{Id, text};
-use crate::plan::options::Wishes;
+use super::volumes::{VolumeInventory, VolumeOutcome, first_used_claim, used_claims};
+use crate::plan::object_id::{ObjectId, str_at};
+use crate::plan::options::ObjectRestoreOptions;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use text::shell::{ShellCommand, quote};
 
 /// A set of claims, by namespace and name.
-pub(super) type Claims = BTreeSet<(String, String)>;
+pub(super) type ClaimSet = BTreeSet<(String, String)>;
 
 #[derive(Debug, Default)]
-pub(super) struct Held {
+pub(super) struct UnavailableClaims {
     /// Claims that are restored empty.
-    pub(super) empty: Claims,
+    pub(super) empty: ClaimSet,
     /// Claims whose data the user must recover manually.
-    pub(super) waiting: Claims,
+    pub(super) waiting: ClaimSet,
     /// Claims that were bound but neither exist nor are being restored. A StatefulSet would
     /// recreate them empty.
-    absent: Claims,
+    absent: ClaimSet,
     /// Claims that exist but are bound to a different volume.
-    replaced: Claims,
+    replaced: ClaimSet,
 }
 
 /// When a restored workload starts.
 #[derive(Debug, PartialEq)]
-pub(super) enum Start {
+pub(super) enum WorkloadStart {
     Now,
     /// The workload stays stopped until the user follows this note. `None` if it was already
     /// stopped.
@@ -37,33 +37,35 @@ pub(super) enum Start {
     Never(String),
 }
 
-impl Held {
+impl UnavailableClaims {
     pub(super) fn new(
-        fates: &BTreeMap<Id, Volume>,
-        live: &BTreeMap<Id, Value>,
-        volumes: &Volumes<'_>,
+        fates: &BTreeMap<ObjectId, VolumeOutcome>,
+        live: &BTreeMap<ObjectId, Value>,
+        volumes: &VolumeInventory<'_>,
     ) -> Self {
-        let mut held = Held::default();
+        let mut held = UnavailableClaims::default();
         for (id, fate) in fates {
             let name = (id.namespace.clone(), id.name.clone());
             match fate {
-                Volume::Empty(_) => held.empty.insert(name),
-                Volume::Waits { .. } => held.waiting.insert(name),
+                VolumeOutcome::Empty(_) => held.empty.insert(name),
+                VolumeOutcome::Waits { .. } => held.waiting.insert(name),
                 _ => false,
             };
         }
         let bound = volumes.past.values();
-        for volume in bound.filter(|volume| text(volume, "/status/phase") == "Bound") {
-            let claim = Id {
+        for volume in bound.filter(|volume| str_at(volume, "/status/phase") == "Bound") {
+            let claim = ObjectId {
                 group: String::new(),
                 kind: "PersistentVolumeClaim".into(),
-                namespace: text(volume, "/spec/claimRef/namespace").into(),
-                name: text(volume, "/spec/claimRef/name").into(),
+                namespace: str_at(volume, "/spec/claimRef/namespace").into(),
+                name: str_at(volume, "/spec/claimRef/name").into(),
             };
             let name = (claim.namespace.clone(), claim.name.clone());
             match live.get(&claim) {
                 None if !fates.contains_key(&claim) => held.absent.insert(name),
-                Some(now) if text(now, "/spec/volumeName") != text(volume, "/metadata/name") => {
+                Some(now)
+                    if str_at(now, "/spec/volumeName") != str_at(volume, "/metadata/name") =>
+                {
                     held.replaced.insert(name)
                 }
                 _ => false,
@@ -72,12 +74,12 @@ impl Held {
         held
     }
 
-    pub(super) fn without_data(&self) -> Claims {
+    pub(super) fn without_data(&self) -> ClaimSet {
         self.empty.union(&self.waiting).cloned().collect()
     }
 
     /// Returns which claims of a StatefulSet are absent, and how to restore them.
-    fn absent_of(&self, object: &Value, id: &Id) -> Option<(String, String)> {
+    fn describe_absent_claims(&self, object: &Value, id: &ObjectId) -> Option<(String, String)> {
         let claims = used_claims(object, id, &self.absent);
         if id.kind != "StatefulSet" || claims.is_empty() {
             return None;
@@ -106,18 +108,23 @@ impl Held {
     }
 
     /// Returns a reason not to revert a StatefulSet if that would add pods on empty disks.
-    pub(super) fn more_pods(&self, object: &Value, now: &Value, id: &Id) -> Option<String> {
+    pub(super) fn scale_up_blocker(
+        &self,
+        object: &Value,
+        now: &Value,
+        id: &ObjectId,
+    ) -> Option<String> {
         let replicas = |set: &Value| set.pointer("/spec/replicas").and_then(Value::as_i64);
         let is_more = replicas(object).unwrap_or(1) > replicas(now).unwrap_or(1);
         if !is_more {
             return None;
         }
-        if let Some((why, first)) = self.absent_of(object, id) {
+        if let Some((why, first)) = self.describe_absent_claims(object, id) {
             return Some(format!(
                 "cannot scale up because {why}. {first}, then run this command again"
             ));
         }
-        let claim = used_claim(object, id, &self.replaced)?;
+        let claim = first_used_claim(object, id, &self.replaced)?;
         let scale = ShellCommand::new("kubectl scale")
             .arg(id)
             .option("-n", &id.namespace)
@@ -129,8 +136,13 @@ impl Held {
     }
 
     /// Stops a new workload if its data is missing.
-    pub(super) fn stop(&self, object: &mut Value, id: &Id, wishes: &Wishes) -> Start {
-        let find = |claims| used_claim(object, id, claims).map(str::to_string);
+    pub(super) fn stop_if_data_missing(
+        &self,
+        object: &mut Value,
+        id: &ObjectId,
+        wishes: &ObjectRestoreOptions,
+    ) -> WorkloadStart {
+        let find = |claims| first_used_claim(object, id, claims).map(str::to_string);
         let (why, first) = if let Some(claim) = find(&self.empty) {
             (
                 format!("PVC {claim} will be empty"),
@@ -141,33 +153,33 @@ impl Held {
                 format!("the data for PVC {claim} has not been restored yet"),
                 "Follow the instructions for that PVC".into(),
             )
-        } else if let Some((why, first)) = self.absent_of(object, id) {
+        } else if let Some((why, first)) = self.describe_absent_claims(object, id) {
             (why, first)
         } else {
-            return Start::Now;
+            return WorkloadStart::Now;
         };
-        match kinds::stop(object, id) {
-            kinds::Stopped::By(start) => Start::Later(Some(format!(
+        match kinds::stop_workload(object, id) {
+            kinds::WorkloadStop::By(start) => WorkloadStart::Later(Some(format!(
                 "will not be started because {why}. {first}, then start the workload with: {start}"
             ))),
-            kinds::Stopped::Before => Start::Later(None),
-            kinds::Stopped::Cannot if wishes.includes(id) => Start::Now,
-            kinds::Stopped::Cannot => Start::Never(why),
+            kinds::WorkloadStop::Before => WorkloadStart::Later(None),
+            kinds::WorkloadStop::Cannot if wishes.includes(id) => WorkloadStart::Now,
+            kinds::WorkloadStop::Cannot => WorkloadStart::Never(why),
         }
     }
 }
 
 /// Returns the existing autoscalers of a workload, each with its ID, a stub object, the patch that
 /// pauses it, and the command that resumes it.
-pub(super) fn scalers_of(
-    workload: &Id,
-    live: &BTreeMap<Id, Value>,
-) -> Vec<(Id, Value, Value, String)> {
+pub(super) fn autoscalers_to_pause(
+    workload: &ObjectId,
+    live: &BTreeMap<ObjectId, Value>,
+) -> Vec<(ObjectId, Value, Value, String)> {
     let of_workload = live
         .iter()
-        .filter(|(id, scaler)| scalers::target(scaler, id).as_ref() == Some(workload));
+        .filter(|(id, scaler)| scalers::scale_target(scaler, id).as_ref() == Some(workload));
     let held = of_workload.filter_map(|(id, scaler)| {
-        let (patch, end) = scalers::hold(scaler, id)?;
+        let (patch, end) = scalers::pause_patch(scaler, id)?;
         let named = json!({
             "apiVersion": scaler.get("apiVersion"), "kind": id.kind,
             "metadata": {"name": id.name, "namespace": id.namespace},
@@ -178,11 +190,13 @@ pub(super) fn scalers_of(
 }
 
 /// Returns the claims that are bound to a different volume than at the restore point.
-pub(super) fn moved(past: &[Value], live: &BTreeMap<Id, Value>) -> Claims {
-    let claims = past.iter().map(|object| (Id::of(object), object));
+pub(super) fn rebound_claims(past: &[Value], live: &BTreeMap<ObjectId, Value>) -> ClaimSet {
+    let claims = past
+        .iter()
+        .map(|object| (ObjectId::from_object(object), object));
     let claims = claims.filter(|(id, _)| id.is("", "PersistentVolumeClaim"));
     let moved = claims.filter(|(id, claim)| {
-        let volume = |claim| text(claim, "/spec/volumeName");
+        let volume = |claim| str_at(claim, "/spec/volumeName");
         let then = volume(claim);
         !then.is_empty() && live.get(id).is_some_and(|now| volume(now) != then)
     });

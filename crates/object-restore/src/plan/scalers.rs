@@ -1,26 +1,26 @@
 //! Keeps autoscalers from starting workloads that wait for data, and prevents unsafe scale-downs.
 
-use crate::plan::object_id::{Id, text};
+use crate::plan::object_id::{ObjectId, str_at};
 use serde_json::{Value, json};
 use text::shell::ShellCommand;
 
 const PAUSED: &str = "autoscaling.keda.sh/paused-replicas";
 
 /// Returns the workload that an autoscaler targets, or `None` for other objects.
-pub(super) fn target(scaler: &Value, id: &Id) -> Option<Id> {
+pub(super) fn scale_target(scaler: &Value, id: &ObjectId) -> Option<ObjectId> {
     let is_scaler =
         id.is("keda.sh", "ScaledObject") || id.is("autoscaling", "HorizontalPodAutoscaler");
     let reference = scaler.pointer("/spec/scaleTargetRef")?;
-    let or = |field: &str, default: &'static str| match text(reference, field) {
+    let or = |field: &str, default: &'static str| match str_at(reference, field) {
         "" => default.to_string(),
         own => own.to_string(),
     };
     // These are KEDA's defaults.
     let object = json!({
         "apiVersion": or("/apiVersion", "apps/v1"), "kind": or("/kind", "Deployment"),
-        "metadata": {"name": text(reference, "/name"), "namespace": id.namespace},
+        "metadata": {"name": str_at(reference, "/name"), "namespace": id.namespace},
     });
-    is_scaler.then(|| Id::of(&object))
+    is_scaler.then(|| ObjectId::from_object(&object))
 }
 
 /// Returns a patch that makes an autoscaler leave its target at 0 replicas, and the command that
@@ -28,7 +28,7 @@ pub(super) fn target(scaler: &Value, id: &Id) -> Option<Id> {
 ///
 /// Returns `None` if no patch is needed, as for a HorizontalPodAutoscaler with `minReplicas` above
 /// 0.
-pub(super) fn hold(scaler: &Value, id: &Id) -> Option<(Value, String)> {
+pub(super) fn pause_patch(scaler: &Value, id: &ObjectId) -> Option<(Value, String)> {
     let kubectl = |program| {
         ShellCommand::new(program)
             .arg(id)
@@ -63,11 +63,11 @@ pub(super) fn hold(scaler: &Value, id: &Id) -> Option<(Value, String)> {
 }
 
 /// Merges `patch` into `object` recursively.
-pub(super) fn add(object: &mut Value, patch: &Value) {
+pub(super) fn merge_into(object: &mut Value, patch: &Value) {
     match (object, patch) {
         (Value::Object(object), Value::Object(patch)) => {
             for (name, value) in patch {
-                add(object.entry(name).or_insert(Value::Null), value);
+                merge_into(object.entry(name).or_insert(Value::Null), value);
             }
         }
         (object, patch) => *object = patch.clone(),
@@ -75,9 +75,9 @@ pub(super) fn add(object: &mut Value, patch: &Value) {
 }
 
 /// Returns whether reverting to `object` would be an unsafe scale-down.
-pub(super) fn keeps_pods(object: &Value, live: &Value) -> bool {
+pub(super) fn is_unsafe_scale_down(object: &Value, live: &Value) -> bool {
     const POLICY: &str = "/spec/persistentVolumeClaimRetentionPolicy/whenScaled";
-    let deletes = |set: &Value| text(set, POLICY) == "Delete";
+    let deletes = |set: &Value| str_at(set, POLICY) == "Delete";
     let replicas = |set: &Value| set.pointer("/spec/replicas").and_then(Value::as_i64);
     let (Some(then), Some(now)) = (replicas(object), replicas(live)) else {
         return false;
@@ -87,7 +87,7 @@ pub(super) fn keeps_pods(object: &Value, live: &Value) -> bool {
     then < now && (then == 0 || deletes(object) || deletes(live))
 }
 
-pub(super) fn keep_pods(object: &mut Value, live: &Value) {
+pub(super) fn keep_live_replicas(object: &mut Value, live: &Value) {
     if let (Some(spec), Some(now)) = (
         object.get_mut("spec").and_then(Value::as_object_mut),
         live.pointer("/spec/replicas"),
@@ -101,31 +101,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_workload_that_waits_is_not_scaled_up() {
+    fn autoscalers_are_paused_at_zero() {
         let mut scaler = json!({
             "apiVersion": "keda.sh/v1alpha1", "kind": "ScaledObject", "metadata": {"name": "web", "namespace": "shop"},
             "spec": {"scaleTargetRef": {"name": "web"}},
         });
-        let id = Id::of(&scaler);
+        let id = ObjectId::from_object(&scaler);
         assert_eq!(
-            target(&scaler, &id).unwrap().to_string(),
+            scale_target(&scaler, &id).unwrap().to_string(),
             "deployment.apps/web"
         );
-        let (patch, end) = hold(&scaler, &id).unwrap();
-        add(&mut scaler, &patch);
+        let (patch, end) = pause_patch(&scaler, &id).unwrap();
+        merge_into(&mut scaler, &patch);
         assert_eq!(scaler["metadata"]["annotations"][PAUSED], "0");
         assert_eq!(scaler["metadata"]["name"], "web");
         assert!(end.ends_with("paused-replicas-"), "{end}");
-        assert_eq!(hold(&scaler, &id), None);
+        assert_eq!(pause_patch(&scaler, &id), None);
         let scaler = |least: i64| {
             json!({
                 "apiVersion": "autoscaling/v2", "kind": "HorizontalPodAutoscaler", "metadata": {"name": "web", "namespace": "shop"},
                 "spec": {"minReplicas": least, "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "db"}},
             })
         };
-        let id = Id::of(&scaler(0));
-        assert_eq!(target(&scaler(0), &id).unwrap().kind, "StatefulSet");
-        assert!(hold(&scaler(0), &id).is_some());
-        assert!(hold(&scaler(1), &id).is_none());
+        let id = ObjectId::from_object(&scaler(0));
+        assert_eq!(scale_target(&scaler(0), &id).unwrap().kind, "StatefulSet");
+        assert!(pause_patch(&scaler(0), &id).is_some());
+        assert!(pause_patch(&scaler(1), &id).is_none());
     }
 }

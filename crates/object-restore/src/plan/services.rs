@@ -1,7 +1,7 @@
 //! Handles cluster IPs and node ports that have been allocated to another Service.
 
-use super::kinds::remove;
-use crate::plan::object_id::text;
+use super::kinds::remove_field;
+use crate::plan::object_id::str_at;
 use serde_json::Value;
 
 /// Returns the Service without the allocation that the API server rejected, and a note for the
@@ -10,20 +10,20 @@ use serde_json::Value;
 /// `fields` are the field paths in the error. If the Service exists (`live`), it keeps its current
 /// port. Returns `None` if no allocation caused the error.
 #[must_use]
-pub fn without_taken(
+pub fn drop_conflicting_allocation(
     service: &Value,
     fields: &[String],
     live: Option<&Value>,
 ) -> Option<(Value, String)> {
-    if text(service, "/kind") != "Service" {
+    if str_at(service, "/kind") != "Service" {
         return None;
     }
     let mut other = service.clone();
     for field in fields {
         if field.starts_with("spec.clusterIP") {
-            let address = text(service, "/spec/clusterIP").to_string();
+            let address = str_at(service, "/spec/clusterIP").to_string();
             for field in ["clusterIP", "clusterIPs"] {
-                remove(&mut other, "/spec", field);
+                remove_field(&mut other, "/spec", field);
             }
             if other != *service {
                 let says =
@@ -32,7 +32,7 @@ pub fn without_taken(
             }
         }
         if field == "spec.healthCheckNodePort" {
-            remove(&mut other, "/spec", "healthCheckNodePort");
+            remove_field(&mut other, "/spec", "healthCheckNodePort");
             if other != *service {
                 return Some((
                     other,
@@ -87,7 +87,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn only_what_another_service_has_is_given_up() {
+    fn drops_only_the_conflicting_allocation() {
         let service = |ports: [i32; 2]| {
             let ports = ports.iter().zip([80, 443]);
             let ports: Vec<_> = ports
@@ -97,7 +97,7 @@ mod tests {
         };
         let old = service([30080, 30443]);
         let fields = ["spec.ports[1].nodePort".to_string()];
-        let (other, says) = without_taken(&old, &fields, None).unwrap();
+        let (other, says) = drop_conflicting_allocation(&old, &fields, None).unwrap();
         assert_eq!(other["spec"]["ports"][0], old["spec"]["ports"][0]);
         assert_eq!(other["spec"]["ports"][1], json!({"port": 443}));
         assert_eq!(
@@ -105,15 +105,15 @@ mod tests {
             "nodePort 30443 is already in use; a new port will be allocated"
         );
         let live = service([31080, 31443]);
-        let (other, says) = without_taken(&old, &fields, Some(&live)).unwrap();
+        let (other, says) = drop_conflicting_allocation(&old, &fields, Some(&live)).unwrap();
         assert_eq!(other, service([30080, 31443]));
         assert_eq!(
             says,
             "nodePort 30443 is already in use; keeping the current port (31443)"
         );
         let fields = ["spec.clusterIPs[0]".to_string()];
-        let (other, _) = without_taken(&old, &fields, None).unwrap();
+        let (other, _) = drop_conflicting_allocation(&old, &fields, None).unwrap();
         assert_eq!(other["spec"]["ports"], old["spec"]["ports"]);
-        assert_eq!(without_taken(&other, &fields, None), None);
+        assert_eq!(drop_conflicting_allocation(&other, &fields, None), None);
     }
 }

@@ -1,11 +1,11 @@
 //! Decides which objects to skip because controllers recreate them or restoring them is unsafe.
 
-use crate::plan::object_id::Id;
-use crate::plan::options::Wishes;
+use crate::plan::object_id::ObjectId;
+use crate::plan::options::ObjectRestoreOptions;
 use serde_json::Value;
 
 /// Kinds that describe current state or belong to a kubelet.
-const OF_THE_MOMENT: [(&str, &str); 10] = [
+const TRANSIENT_KINDS: [(&str, &str); 10] = [
     ("", "Event"),
     ("events.k8s.io", "Event"),
     ("coordination.k8s.io", "Lease"),
@@ -20,7 +20,7 @@ const OF_THE_MOMENT: [(&str, &str); 10] = [
 
 /// Groups whose objects represent machines, clusters or other billable resources, which a
 /// controller could duplicate or delete.
-const WITH_THINGS_BEHIND: [&str; 10] = [
+const INFRASTRUCTURE_GROUPS: [&str; 10] = [
     "cluster.x-k8s.io",
     "crossplane.io",
     "upbound.io",
@@ -35,27 +35,27 @@ const WITH_THINGS_BEHIND: [&str; 10] = [
 
 /// Lookups of other objects in the plan and the cluster.
 #[derive(Clone, Copy)]
-pub(super) struct Others<'o> {
+pub(super) struct ObjectLookups<'o> {
     /// Whether the Service with this name has a selector.
-    pub(super) has_service_selector: &'o dyn Fn(&Id) -> bool,
+    pub(super) has_service_selector: &'o dyn Fn(&ObjectId) -> bool,
     /// Whether an object exists or is being restored.
-    pub(super) comes_back: &'o dyn Fn(&Id) -> bool,
-    pub(super) is_live: &'o dyn Fn(&Id) -> bool,
+    pub(super) comes_back: &'o dyn Fn(&ObjectId) -> bool,
+    pub(super) is_live: &'o dyn Fn(&ObjectId) -> bool,
 }
 
 /// Returns why an object is not restored, or `None` if it is.
-pub(super) fn reason(
+pub(super) fn reason_to_skip(
     object: &Value,
-    id: &Id,
-    wishes: &Wishes,
-    others: &Others<'_>,
+    id: &ObjectId,
+    wishes: &ObjectRestoreOptions,
+    others: &ObjectLookups<'_>,
 ) -> Option<&'static str> {
     let is_one_of = |all: &[(&str, &str)]| all.iter().any(|(group, kind)| id.is(group, kind));
-    if is_one_of(&OF_THE_MOMENT) {
+    if is_one_of(&TRANSIENT_KINDS) {
         return Some("transient cluster state");
     }
     let is_in = |group: &str| id.group == *group || id.group.ends_with(&format!(".{group}"));
-    if WITH_THINGS_BEHIND.iter().any(|group| is_in(group)) && !wishes.includes(id) {
+    if INFRASTRUCTURE_GROUPS.iter().any(|group| is_in(group)) && !wishes.includes(id) {
         return Some(
             "restoring could create or delete machines or cloud resources (use --include KIND to \
              restore anyway)",
@@ -90,14 +90,14 @@ pub(super) fn reason(
     {
         return Some("managed by a controller");
     }
-    let is_of = |is: &dyn Fn(&Id) -> bool| {
-        let mut controllers = references_of(object)
+    let is_of = |is: &dyn Fn(&ObjectId) -> bool| {
+        let mut controllers = owner_references(object)
             .filter(|reference| reference.get("controller") == Some(&Value::Bool(true)));
-        controllers.any(|reference| id.owners(reference).iter().any(is))
+        controllers.any(|reference| id.owner_candidates(reference).iter().any(is))
     };
     // A Deployment adopts its old ReplicaSets, which are its rollout history.
     let is_history = id.is("apps", "ReplicaSet") || id.is("apps", "ControllerRevision");
-    let is_made = is_made_by_controllers(id) && !wishes.includes(id);
+    let is_made = is_recreated_by_controller(id) && !wishes.includes(id);
     if is_of(others.comes_back) && !is_history && is_made {
         return Some("managed by a controller");
     }
@@ -106,23 +106,26 @@ pub(super) fn reason(
         return Some("managed by a controller");
     }
     // A pod creates the claim for its ephemeral volume and accepts no other.
-    let is_of_pod =
-        |reference: &Value| id.owners(reference).iter().any(|owner| owner.is("", "Pod"));
-    let mut references = references_of(object);
+    let is_of_pod = |reference: &Value| {
+        id.owner_candidates(reference)
+            .iter()
+            .any(|owner| owner.is("", "Pod"))
+    };
+    let mut references = owner_references(object);
     if id.is("", "PersistentVolumeClaim") && references.any(is_of_pod) {
         return Some("ephemeral storage, recreated with the pod");
     }
     None
 }
 
-fn references_of(object: &Value) -> impl Iterator<Item = &Value> {
+fn owner_references(object: &Value) -> impl Iterator<Item = &Value> {
     let references = object.pointer("/metadata/ownerReferences");
     references.and_then(Value::as_array).into_iter().flatten()
 }
 
 /// Returns whether controllers recreate this kind on demand. Other owned objects, such as an
 /// operator's Secret, can hold state.
-fn is_made_by_controllers(id: &Id) -> bool {
+fn is_recreated_by_controller(id: &ObjectId) -> bool {
     [
         ("", "Pod"),
         ("batch", "Job"),

@@ -1,6 +1,8 @@
 //! Tests that complete plans rerun no task and start no workload without its data.
 
-use super::{Action, Id, Item, Plan, Wishes, plan};
+use super::{
+    ObjectAction, ObjectId, ObjectRestoreOptions, ObjectRestorePlan, PlanItem, build_restore_plan,
+};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
@@ -42,26 +44,29 @@ fn scaler() -> Value {
     )
 }
 
-fn planned(past: &[Value], live: &[Value], include: &[&str], overwrite: bool) -> Plan {
-    let live: BTreeMap<_, _> = live.iter().map(|one| (Id::of(one), one.clone())).collect();
-    let wishes = Wishes {
+fn planned(past: &[Value], live: &[Value], include: &[&str], overwrite: bool) -> ObjectRestorePlan {
+    let live: BTreeMap<_, _> = live
+        .iter()
+        .map(|one| (ObjectId::from_object(one), one.clone()))
+        .collect();
+    let wishes = ObjectRestoreOptions {
         overwrite,
         include: include.iter().map(ToString::to_string).collect(),
-        ..Wishes::default()
+        ..ObjectRestoreOptions::default()
     };
-    plan(past.to_vec(), &live, &wishes)
+    build_restore_plan(past.to_vec(), &live, &wishes)
 }
 
-fn item<'p>(plan: &'p Plan, kind: &str) -> &'p Item {
+fn item<'p>(plan: &'p ObjectRestorePlan, kind: &str) -> &'p PlanItem {
     plan.items.iter().find(|item| item.id.kind == kind).unwrap()
 }
 
-fn is_left_out(item: &Item) -> bool {
-    matches!(item.action, Action::LeaveOut(_))
+fn is_left_out(item: &PlanItem) -> bool {
+    matches!(item.action, ObjectAction::LeaveOut(_))
 }
 
 #[test]
-fn the_restore_of_a_database_stays_out_and_the_plan_says_how_it_comes_back() {
+fn one_shot_requests_are_skipped_with_include_hint() {
     let restore = object("db.example/v1", "Restore", "of-monday", json!({}));
     let done = json!({"status": {"conditions": [{"type": "Complete", "status": "True"}]}});
     let past = [restore, object("batch/v1", "Job", "migrate", done)];
@@ -83,13 +88,13 @@ fn the_restore_of_a_database_stays_out_and_the_plan_says_how_it_comes_back() {
         );
         assert_eq!(
             item(&planned(&past, &[], &[kind], false), kind).action,
-            Action::Create
+            ObjectAction::Create
         );
     }
 }
 
 #[test]
-fn nothing_scales_up_a_database_that_waits_for_its_data() {
+fn autoscalers_do_not_start_paused_workloads() {
     let hpa = json!({"spec": {"minReplicas": 0, "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "db"}}});
     let hpa = object("autoscaling/v2", "HorizontalPodAutoscaler", "db", hpa);
     let past = [database(), claim("pv-1"), volume("Delete"), scaler(), hpa];
@@ -105,7 +110,7 @@ fn nothing_scales_up_a_database_that_waits_for_its_data() {
     assert!(place("ScaledObject") < place("StatefulSet"));
     assert!(matches!(
         item(&with_scaler, "ScaledObject").action,
-        Action::Patch(_)
+        ObjectAction::Patch(_)
     ));
     // If the data is retained, nothing is paused.
     let kept = planned(
@@ -119,7 +124,7 @@ fn nothing_scales_up_a_database_that_waits_for_its_data() {
 }
 
 #[test]
-fn a_database_does_not_make_empty_claims_in_place_of_those_that_have_data() {
+fn statefulset_waits_for_absent_claims() {
     let alone = planned(
         &[database(), volume("Retain")],
         &[volume("Retain")],
@@ -146,7 +151,7 @@ fn a_database_does_not_make_empty_claims_in_place_of_those_that_have_data() {
 }
 
 #[test]
-fn a_claim_that_was_made_again_is_never_overwritten_with_its_old_volume() {
+fn recreated_claim_is_never_overwritten() {
     let past = [database(), claim("pv-1"), volume("Retain")];
     for overwrite in [false, true] {
         let plan = planned(&past, &[claim("new"), volume("Retain")], &[], overwrite);
@@ -165,11 +170,11 @@ fn a_claim_that_was_made_again_is_never_overwritten_with_its_old_volume() {
         true,
     );
     let claim = item(&plan, "PersistentVolumeClaim");
-    assert_eq!(claim.action, Action::LeaveOut("unchanged".into()));
+    assert_eq!(claim.action, ObjectAction::LeaveOut("unchanged".into()));
 }
 
 #[test]
-fn a_disk_that_is_about_to_be_deleted_is_kept() {
+fn disk_of_terminating_claim_is_retained() {
     let mut going = claim("pv-1");
     going["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
     let plan = planned(
@@ -180,11 +185,14 @@ fn a_disk_that_is_about_to_be_deleted_is_kept() {
     );
     assert!(is_left_out(item(&plan, "PersistentVolumeClaim")));
     let patch = json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}});
-    assert_eq!(item(&plan, "PersistentVolume").action, Action::Patch(patch));
+    assert_eq!(
+        item(&plan, "PersistentVolume").action,
+        ObjectAction::Patch(patch)
+    );
 }
 
 #[test]
-fn operators_take_over_the_disks_that_were_kept() {
+fn operators_adopt_retained_disks() {
     let kafka = object(
         "kafka.strimzi.io/v1",
         "Kafka",
@@ -203,7 +211,7 @@ fn operators_take_over_the_disks_that_were_kept() {
 }
 
 #[test]
-fn a_database_whose_operator_names_no_owner_waits_for_its_data_too() {
+fn inferred_owner_waits_for_data() {
     let fields = json!({"f:spec": {"f:template": {}}});
     let by = |manager: &str| json!({"managedFields": [{"manager": manager, "fieldsV1": fields}]});
     let resource = |manager: &str| {
@@ -224,11 +232,11 @@ fn a_database_whose_operator_names_no_owner_waits_for_its_data_too() {
     assert!(waits.items.iter().all(is_left_out));
     // A matching name alone does not imply ownership.
     let other = planned(&past("kubectl-create"), &[], &[], false);
-    assert_eq!(item(&other, "postgresql").action, Action::Create);
+    assert_eq!(item(&other, "postgresql").action, ObjectAction::Create);
 }
 
 #[test]
-fn the_claim_of_an_ephemeral_volume_is_left_to_its_pod() {
+fn ephemeral_claims_are_skipped() {
     let mut scratch = claim("pv-1");
     scratch["metadata"]["ownerReferences"] =
         json!([{"apiVersion": "v1", "kind": "Pod", "name": "db", "controller": true}]);
@@ -239,7 +247,7 @@ fn the_claim_of_an_ephemeral_volume_is_left_to_its_pod() {
 }
 
 #[test]
-fn what_is_still_being_deleted_does_not_count_as_existing() {
+fn terminating_objects_are_skipped_with_retry_hint() {
     let service = || object("v1", "Service", "web", json!({"spec": {}}));
     let mut going = service();
     going["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
@@ -249,7 +257,7 @@ fn what_is_still_being_deleted_does_not_count_as_existing() {
 }
 
 #[test]
-fn a_workload_is_not_started_on_another_disk_than_it_had() {
+fn workload_does_not_start_on_different_volume() {
     let mut stopped = database();
     stopped["spec"]["replicas"] = 0.into();
     let past = [database(), claim("pv-1"), volume("Delete")];
@@ -259,7 +267,7 @@ fn a_workload_is_not_started_on_another_disk_than_it_had() {
 }
 
 /// Returns the claim or the volume of the second replica.
-fn second(kind: &str) -> Value {
+fn second_replica(kind: &str) -> Value {
     let mut object = match kind {
         "claim" => claim("pv-2"),
         _ => volume("Retain"),
@@ -276,8 +284,8 @@ fn second(kind: &str) -> Value {
 }
 
 #[test]
-fn a_database_that_waits_names_the_claims_of_all_its_pods() {
-    let past = [database(), volume("Retain"), second("volume")];
+fn paused_statefulset_lists_all_absent_claims() {
+    let past = [database(), volume("Retain"), second_replica("volume")];
     let plan = planned(&past, &[], &[], false);
     let note = &item(&plan, "StatefulSet").notes[0];
     let command = "lifeboat restore pvc/data-db-0 pvc/data-db-1 -n shop --yes";
@@ -285,16 +293,21 @@ fn a_database_that_waits_names_the_claims_of_all_its_pods() {
 }
 
 #[test]
-fn no_pod_is_added_on_an_empty_disk_while_its_data_is_on_another_one() {
+fn no_scale_up_with_absent_claim() {
     let mut scaled = database();
     scaled["spec"]["replicas"] = 1.into();
     let past = [
         database(),
         claim("pv-1"),
         volume("Retain"),
-        second("volume"),
+        second_replica("volume"),
     ];
-    let live = [scaled, claim("pv-1"), volume("Retain"), second("volume")];
+    let live = [
+        scaled,
+        claim("pv-1"),
+        volume("Retain"),
+        second_replica("volume"),
+    ];
     let plan = planned(&past, &live, &[], true);
     let set = item(&plan, "StatefulSet");
     assert!(is_left_out(set), "{set:?}");
@@ -305,7 +318,7 @@ fn no_pod_is_added_on_an_empty_disk_while_its_data_is_on_another_one() {
 }
 
 #[test]
-fn a_claim_that_was_made_again_is_not_called_the_same_when_its_old_data_is_gone() {
+fn recreated_claim_warns_of_lost_data() {
     let past = [claim("pv-1"), volume("Delete")];
     let plan = planned(&past, &[claim("pv-9")], &[], false);
     let claim = item(&plan, "PersistentVolumeClaim");
@@ -316,7 +329,7 @@ fn a_claim_that_was_made_again_is_not_called_the_same_when_its_old_data_is_gone(
 }
 
 #[test]
-fn the_old_pods_of_a_deployment_that_was_made_again_stay_gone() {
+fn recreated_deployment_skips_old_replica_sets() {
     let owner =
         json!([{"apiVersion": "apps/v1", "kind": "Deployment", "name": "web", "controller": true}]);
     let metadata = json!({"metadata": {"ownerReferences": owner}});
@@ -328,13 +341,13 @@ fn the_old_pods_of_a_deployment_that_was_made_again_stay_gone() {
         json!({"spec": {"replicas": 1}}),
     );
     let with_it = planned(&[web.clone(), old.clone()], &[], &[], false);
-    assert_eq!(item(&with_it, "ReplicaSet").action, Action::Create);
+    assert_eq!(item(&with_it, "ReplicaSet").action, ObjectAction::Create);
     let made_again = planned(&[web.clone(), old], &[web], &[], true);
     assert!(is_left_out(item(&made_again, "ReplicaSet")));
 }
 
 #[test]
-fn no_pod_is_added_on_a_claim_that_was_made_again() {
+fn no_scale_up_on_recreated_claim() {
     let mut stopped = database();
     stopped["spec"]["replicas"] = 0.into();
     let past = [database(), volume("Retain")];
@@ -344,15 +357,18 @@ fn no_pod_is_added_on_a_claim_that_was_made_again() {
 }
 
 #[test]
-fn the_disk_of_a_volume_that_is_being_deleted_is_kept() {
+fn disk_of_terminating_volume_is_retained() {
     let mut going = volume("Delete");
     going["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
-    let wishes = Wishes {
+    let wishes = ObjectRestoreOptions {
         volumes: vec!["pv-1".into()],
-        ..Wishes::default()
+        ..ObjectRestoreOptions::default()
     };
-    let live = BTreeMap::from([(Id::of(&going), going)]);
-    let plan = plan(vec![volume("Delete")], &live, &wishes);
+    let live = BTreeMap::from([(ObjectId::from_object(&going), going)]);
+    let plan = build_restore_plan(vec![volume("Delete")], &live, &wishes);
     let patch = json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}});
-    assert_eq!(item(&plan, "PersistentVolume").action, Action::Patch(patch));
+    assert_eq!(
+        item(&plan, "PersistentVolume").action,
+        ObjectAction::Patch(patch)
+    );
 }

@@ -1,12 +1,12 @@
 //! Undoes a single change to an object while preserving later ones.
 
-use super::scalers::{keep_pods, keeps_pods};
+use super::scalers::{is_unsafe_scale_down, keep_live_replicas};
 use serde_json::{Map, Value};
 
 /// Returns `live` without the change from `before` to `after`. Fields that have changed again keep
 /// their values.
 #[must_use]
-pub fn undone(before: &Value, after: &Value, live: &Value) -> Value {
+pub fn undo_change(before: &Value, after: &Value, live: &Value) -> Value {
     let mut object = live.clone();
     if let (Some(before), Some(after), Some(live)) =
         (before.as_object(), after.as_object(), live.as_object())
@@ -16,14 +16,14 @@ pub fn undone(before: &Value, after: &Value, live: &Value) -> Value {
         let names = before.keys().chain(after.keys()).filter(is_content);
         let mut content = live.clone();
         for name in names {
-            set(&mut content, name, before, after, live);
+            undo_entry(&mut content, name, before, after, live);
         }
         object = content.into();
     }
     for part in ["labels", "annotations"] {
         let pointer = format!("/metadata/{part}");
         let [before, after, now] = [before, after, live].map(|one| one.pointer(&pointer));
-        let value = back(before, after, now);
+        let value = undo_value(before, after, now);
         if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
             match value {
                 Some(value) => metadata.insert(part.into(), value),
@@ -31,27 +31,31 @@ pub fn undone(before: &Value, after: &Value, live: &Value) -> Value {
             };
         }
     }
-    if keeps_pods(&object, live) {
-        keep_pods(&mut object, live);
+    if is_unsafe_scale_down(&object, live) {
+        keep_live_replicas(&mut object, live);
     }
     object
 }
 
-fn set(
+fn undo_entry(
     content: &mut Map<String, Value>,
     name: &str,
     before: &Map<String, Value>,
     after: &Map<String, Value>,
     live: &Map<String, Value>,
 ) {
-    match back(before.get(name), after.get(name), live.get(name)) {
+    match undo_value(before.get(name), after.get(name), live.get(name)) {
         Some(value) => content.insert(name.into(), value),
         None => content.remove(name),
     };
 }
 
 /// Returns the value of one field after the undo, or `None` if it is absent.
-fn back(before: Option<&Value>, after: Option<&Value>, live: Option<&Value>) -> Option<Value> {
+fn undo_value(
+    before: Option<&Value>,
+    after: Option<&Value>,
+    live: Option<&Value>,
+) -> Option<Value> {
     if before == after {
         return live.cloned();
     }
@@ -62,7 +66,7 @@ fn back(before: Option<&Value>, after: Option<&Value>, live: Option<&Value>) -> 
         (Some(Value::Object(before)), Some(Value::Object(after)), Some(Value::Object(live))) => {
             let mut content = live.clone();
             for name in before.keys().chain(after.keys()) {
-                set(&mut content, name, before, after, live);
+                undo_entry(&mut content, name, before, after, live);
             }
             Some(content.into())
         }
@@ -70,8 +74,9 @@ fn back(before: Option<&Value>, after: Option<&Value>, live: Option<&Value>) -> 
             if before.len() == after.len() && after.len() == live.len() =>
         {
             let entries = before.iter().zip(after).zip(live);
-            let entries = entries
-                .filter_map(|((before, after), live)| back(Some(before), Some(after), Some(live)));
+            let entries = entries.filter_map(|((before, after), live)| {
+                undo_value(Some(before), Some(after), Some(live))
+            });
             Some(entries.collect())
         }
         _ => live.cloned(),
@@ -84,7 +89,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn only_the_change_itself_is_taken_back() {
+    fn undo_preserves_later_changes() {
         let object = |replicas: u32, image: &str, password: &str| {
             json!({
                 "metadata": {"labels": {"by": image}, "resourceVersion": password},
@@ -97,18 +102,18 @@ mod tests {
         // An autoscaler has since scaled it, and an operator has rotated the password.
         let mut live = object(7, "new", "3");
         live["spec"]["containers"][1]["image"] = "c".into();
-        let undone = undone(&before, &after, &live);
+        let undone = undo_change(&before, &after, &live);
         let mut expected = object(7, "old", "3");
         expected["spec"]["containers"][1]["image"] = "c".into();
         assert_eq!(undone, expected);
     }
 
     #[test]
-    fn a_field_that_was_added_goes_and_one_that_was_removed_comes_back() {
+    fn undo_reverts_added_and_removed_fields() {
         let before = json!({"data": {"a": "1"}});
         let after = json!({"data": {"b": "2"}, "immutable": true});
         let live = json!({"data": {"b": "2", "c": "3"}, "immutable": true});
         let expected = json!({"data": {"a": "1", "c": "3"}});
-        assert_eq!(undone(&before, &after, &live), expected);
+        assert_eq!(undo_change(&before, &after, &live), expected);
     }
 }

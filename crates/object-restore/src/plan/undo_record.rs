@@ -1,12 +1,12 @@
 //! Records a write to an object so that it can be undone if nobody has changed the object since.
 
-use super::order::step;
-use crate::plan::object_id::{Id, text};
+use super::order::creation_rank;
+use crate::plan::object_id::{ObjectId, str_at};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 /// Field managers, mostly Kubernetes components, whose later writes do not block an undo.
-const KUBERNETES: [&str; 8] = [
+const IGNORED_MANAGERS: [&str; 8] = [
     "cloud-controller-manager",
     // Our own writes have their own undo files.
     "etcd-lifeboat",
@@ -19,7 +19,7 @@ const KUBERNETES: [&str; 8] = [
 ];
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Done {
+pub struct UndoRecord {
     /// A stub with only the API version, kind, namespace and name.
     pub object: Value,
     uid: String,
@@ -31,15 +31,16 @@ pub struct Done {
     writers: Vec<Value>,
 }
 
-fn version(object: &Value) -> Option<i64> {
-    text(object, "/metadata/resourceVersion").parse().ok()
+fn resource_version(object: &Value) -> Option<i64> {
+    str_at(object, "/metadata/resourceVersion").parse().ok()
 }
 
-fn writers(object: &Value) -> Vec<Value> {
+fn external_managers(object: &Value) -> Vec<Value> {
     let fields = object.pointer("/metadata/managedFields");
     let fields = fields.and_then(Value::as_array).into_iter().flatten();
     let is_other = |entry: &&Value| {
-        text(entry, "/subresource") != "status" && !KUBERNETES.contains(&text(entry, "/manager"))
+        str_at(entry, "/subresource") != "status"
+            && !IGNORED_MANAGERS.contains(&str_at(entry, "/manager"))
     };
     fields.filter(is_other).cloned().collect()
 }
@@ -57,21 +58,21 @@ pub enum UndoConflict {
     ModifiedBy(String),
 }
 
-impl Done {
+impl UndoRecord {
     #[must_use]
-    pub fn of(before: Option<&Value>, after: &Value) -> Self {
-        Done {
-            uid: text(after, "/metadata/uid").into(),
-            before: before.and_then(version),
-            after: version(after),
-            writers: writers(after),
-            ..Done::unknown(after)
+    pub fn new(before: Option<&Value>, after: &Value) -> Self {
+        UndoRecord {
+            uid: str_at(after, "/metadata/uid").into(),
+            before: before.and_then(resource_version),
+            after: resource_version(after),
+            writers: external_managers(after),
+            ..UndoRecord::unconfirmed(after)
         }
     }
 
     /// Records a write whose response was lost.
     #[must_use]
-    pub fn unknown(object: &Value) -> Self {
+    pub fn unconfirmed(object: &Value) -> Self {
         let mut metadata = Map::new();
         for part in ["namespace", "name"] {
             if let Some(value) = object.pointer(&format!("/metadata/{part}")) {
@@ -79,7 +80,7 @@ impl Done {
             }
         }
         let part = |name: &str| object.get(name).cloned().unwrap_or_default();
-        Done {
+        UndoRecord {
             object: json!({"apiVersion": part("apiVersion"), "kind": part("kind"), "metadata": metadata}),
             uid: String::new(),
             before: None,
@@ -95,43 +96,43 @@ impl Done {
     }
 
     #[must_use]
-    pub fn id(&self) -> Id {
-        Id::of(&self.object)
+    pub fn id(&self) -> ObjectId {
+        ObjectId::from_object(&self.object)
     }
 
     /// Returns whether the object may depend on others in its namespace, as workloads do.
     #[must_use]
-    pub fn needs_others(&self) -> bool {
-        let workload = Id {
+    pub fn may_have_dependencies(&self) -> bool {
+        let workload = ObjectId {
             group: "apps".into(),
             kind: "ReplicaSet".into(),
             ..self.id()
         };
-        step(&self.id()) >= step(&workload)
+        creation_rank(&self.id()) >= creation_rank(&workload)
     }
 
     /// Returns whether this is still the latest write to the object.
     #[must_use]
-    pub fn is_last(&self, live: &Value) -> bool {
-        self.after.is_some() && version(live) == self.after
+    pub fn is_latest_write(&self, live: &Value) -> bool {
+        self.after.is_some() && resource_version(live) == self.after
     }
 
     /// Checks that the write can be undone, given the live object. The error is the reason why not.
-    pub fn check(&self, live: &Value) -> Result<(), UndoConflict> {
+    pub fn check_undoable(&self, live: &Value) -> Result<(), UndoConflict> {
         let Some(after) = self.after else {
             return Err(UndoConflict::Unconfirmed);
         };
-        if text(live, "/metadata/uid") != self.uid {
+        if str_at(live, "/metadata/uid") != self.uid {
             return Err(UndoConflict::Recreated);
         }
-        let now = writers(live);
+        let now = external_managers(live);
         // Without `managedFields`, later writers cannot be identified.
         let is_untracked = live.pointer("/metadata/managedFields").is_none();
-        if version(live) == Some(after) || (now == self.writers && !is_untracked) {
+        if resource_version(live) == Some(after) || (now == self.writers && !is_untracked) {
             return Ok(());
         }
         let new = now.iter().find(|entry| !self.writers.contains(entry));
-        Err(match new.map_or("", |entry| text(entry, "/manager")) {
+        Err(match new.map_or("", |entry| str_at(entry, "/manager")) {
             "" => UndoConflict::Modified,
             by => UndoConflict::ModifiedBy(by.into()),
         })
@@ -139,7 +140,7 @@ impl Done {
 
     /// Returns why an undo must not delete this object, such as that data would go with it.
     #[must_use]
-    pub fn holds_more(&self) -> Option<&'static str> {
+    pub fn reason_not_to_delete(&self) -> Option<&'static str> {
         let id = self.id();
         Some(match (id.group.as_str(), id.kind.as_str()) {
             ("", "PersistentVolumeClaim" | "PersistentVolume") | ("snapshot.storage.k8s.io", _) => {
@@ -173,16 +174,16 @@ mod tests {
     }
 
     #[test]
-    fn only_what_nobody_has_changed_since_is_undone() {
+    fn undo_refuses_modified_objects() {
         let after = live("7", &[("helm", "1")]);
-        let done = Done::of(None, &after);
+        let done = UndoRecord::new(None, &after);
         assert_eq!(
             done.object["metadata"],
             json!({"name": "web", "namespace": "shop"})
         );
-        assert_eq!(done.check(&after), Ok(()));
+        assert_eq!(done.check_undoable(&after), Ok(()));
         let by_controller = live("9", &[("helm", "1"), ("kube-controller-manager", "2")]);
-        assert_eq!(done.check(&by_controller), Ok(()));
+        assert_eq!(done.check_undoable(&by_controller), Ok(()));
         for (now, reason) in [
             (
                 live("9", &[("helm", "1"), ("our-deploy", "2")]),
@@ -191,30 +192,34 @@ mod tests {
             (live("9", &[("helm", "2")]), "by helm since the restore"),
             (live("9", &[]), "modified since the restore"),
         ] {
-            let found = done.check(&now).unwrap_err().to_string();
+            let found = done.check_undoable(&now).unwrap_err().to_string();
             assert!(found.ends_with(reason), "{found}");
         }
         let mut other = after.clone();
         other["metadata"]["uid"] = "2".into();
         assert!(
-            done.check(&other)
+            done.check_undoable(&other)
                 .unwrap_err()
                 .to_string()
                 .contains("recreated")
         );
-        assert!(Done::unknown(&after).check(&after).is_err());
+        assert!(
+            UndoRecord::unconfirmed(&after)
+                .check_undoable(&after)
+                .is_err()
+        );
         let mut untracked = live("8", &[]);
         untracked["metadata"]
             .as_object_mut()
             .unwrap()
             .remove("managedFields");
-        let done = Done::of(None, &untracked);
+        let done = UndoRecord::new(None, &untracked);
         untracked["metadata"]["resourceVersion"] = "9".into();
-        assert!(done.check(&untracked).is_err());
+        assert!(done.check_undoable(&untracked).is_err());
     }
 
     #[test]
-    fn nothing_is_deleted_that_takes_data_with_it() {
+    fn undo_never_deletes_objects_that_hold_data() {
         for (version, kind, stays) in [
             ("v1", "PersistentVolumeClaim", true),
             ("v1", "PersistentVolume", true),
@@ -225,8 +230,8 @@ mod tests {
             ("apps/v1", "Deployment", false),
         ] {
             let object = json!({"apiVersion": version, "kind": kind, "metadata": {"name": "a"}});
-            let done = Done::of(None, &object);
-            assert_eq!(done.holds_more().is_some(), stays, "{kind}");
+            let done = UndoRecord::new(None, &object);
+            assert_eq!(done.reason_not_to_delete().is_some(), stays, "{kind}");
         }
     }
 }

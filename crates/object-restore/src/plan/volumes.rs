@@ -1,15 +1,15 @@
 //! Determines what happens to the data behind each PersistentVolumeClaim.
 
 use super::disk;
-use super::kinds::{pod_spec, remove};
-use super::metadata::{clean, remove_annotations};
-use crate::plan::object_id::{Id, text};
+use super::kinds::{pod_spec, remove_field};
+use super::metadata::{remove_annotations, strip_metadata};
+use crate::plan::object_id::{ObjectId, str_at};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use text::shell::ShellCommand;
 
 /// Annotations from a claim's old binding. A new claim that has them stays `Lost` forever.
-const OF_BINDING: [&str; 5] = [
+const BINDING_ANNOTATIONS: [&str; 5] = [
     "pv.kubernetes.io/bind-completed",
     "pv.kubernetes.io/bound-by-controller",
     "volume.beta.kubernetes.io/storage-provisioner",
@@ -19,7 +19,7 @@ const OF_BINDING: [&str; 5] = [
 
 /// What happens to the volume of a claim.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum Volume {
+pub(super) enum VolumeOutcome {
     /// The claim was not bound yet.
     New,
     /// The claim exists, and no other volume holds its data.
@@ -42,15 +42,15 @@ pub(super) enum Volume {
     },
 }
 
-fn keep(name: &str) -> ShellCommand {
+fn retain_command(name: &str) -> ShellCommand {
     let patch = serde_json::json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}});
     ShellCommand::new("kubectl patch pv")
         .arg(name)
         .option("-p", patch)
 }
 
-pub(super) fn is_kept(volume: &Value) -> bool {
-    text(volume, "/spec/persistentVolumeReclaimPolicy") == "Retain"
+pub(super) fn has_retain_policy(volume: &Value) -> bool {
+    str_at(volume, "/spec/persistentVolumeReclaimPolicy") == "Retain"
 }
 
 pub(super) fn is_being_deleted(object: &Value) -> bool {
@@ -59,44 +59,48 @@ pub(super) fn is_being_deleted(object: &Value) -> bool {
 
 /// The PersistentVolumes that exist now and those at the restore point, by name.
 #[derive(Debug, Default)]
-pub(super) struct Volumes<'v> {
+pub(super) struct VolumeInventory<'v> {
     pub(super) live: BTreeMap<&'v str, &'v Value>,
     pub(super) past: BTreeMap<&'v str, &'v Value>,
 }
 
-impl<'v> Volumes<'v> {
+impl<'v> VolumeInventory<'v> {
     pub(super) fn new(
         live: impl Iterator<Item = &'v Value>,
         past: impl Iterator<Item = &'v Value>,
     ) -> Self {
-        let name = |volume: &'v Value| (text(volume, "/metadata/name"), volume);
-        Volumes {
+        let name = |volume: &'v Value| (str_at(volume, "/metadata/name"), volume);
+        VolumeInventory {
             live: live.map(name).collect(),
             past: past.map(name).collect(),
         }
     }
 
     /// Decides what happens to the volume of `claim`. `now` is the live claim, if any.
-    pub(super) fn of(&self, claim: &Value, now: Option<&Value>) -> Volume {
+    pub(super) fn outcome_for_claim(&self, claim: &Value, now: Option<&Value>) -> VolumeOutcome {
         let Some(now) = now else {
-            return self.of_missing(claim);
+            return self.outcome_for_missing_claim(claim);
         };
-        let name = text(claim, "/spec/volumeName");
-        let new = text(now, "/spec/volumeName");
-        let is_in_danger = |name: &str| self.live.get(name).is_some_and(|one| !is_kept(one));
+        let name = str_at(claim, "/spec/volumeName");
+        let new = str_at(now, "/spec/volumeName");
+        let is_in_danger = |name: &str| {
+            self.live
+                .get(name)
+                .is_some_and(|one| !has_retain_policy(one))
+        };
         if is_being_deleted(now) {
             let again = "Wait for the PVC to be deleted, then run this command again";
             return match is_in_danger(new) {
-                true => Volume::Waits {
+                true => VolumeOutcome::Waits {
                     reason: format!(
                         "the PVC is being deleted, and the data on volume {new} will be lost \
                          when the last pod using it stops. To keep the data, set the volume's \
                          reclaim policy to Retain now ({}). {again}",
-                        keep(new)
+                        retain_command(new)
                     ),
                     endangered: Some(new.into()),
                 },
-                false => Volume::Waits {
+                false => VolumeOutcome::Waits {
                     reason: format!(
                         "the PVC is being deleted, but its data will be retained. {again}"
                     ),
@@ -105,11 +109,11 @@ impl<'v> Volumes<'v> {
             };
         }
         if name == new {
-            return Volume::Own;
+            return VolumeOutcome::Own;
         }
-        let (endangered, first) = match self.of_missing(claim) {
-            Volume::Kept { .. }
-            | Volume::Waits {
+        let (endangered, first) = match self.outcome_for_missing_claim(claim) {
+            VolumeOutcome::Kept { .. }
+            | VolumeOutcome::Waits {
                 endangered: Some(_),
                 ..
             } if is_in_danger(name) => (
@@ -117,20 +121,22 @@ impl<'v> Volumes<'v> {
                 format!(
                     "Set that volume's reclaim policy to Retain now so that the data is not \
                      deleted ({}). To recover the data, stop",
-                    keep(name)
+                    retain_command(name)
                 ),
             ),
-            Volume::Kept { .. } | Volume::Back { .. } => (None, "To recover the data, stop".into()),
-            _ => return Volume::Own,
+            VolumeOutcome::Kept { .. } | VolumeOutcome::Back { .. } => {
+                (None, "To recover the data, stop".into())
+            }
+            _ => return VolumeOutcome::Own,
         };
         let lost = match is_in_danger(new) {
             true => format!(". Deleting the PVC destroys any data on its new volume, {new}"),
             false => String::new(),
         };
         let delete = ShellCommand::new("kubectl delete pvc")
-            .arg(text(claim, "/metadata/name"))
-            .option("-n", text(claim, "/metadata/namespace"));
-        Volume::Waits {
+            .arg(str_at(claim, "/metadata/name"))
+            .option("-n", str_at(claim, "/metadata/namespace"));
+        VolumeOutcome::Waits {
             reason: format!(
                 "the PVC was recreated, but the original data is still on volume {name}. {first} \
                  the workloads that use the PVC, delete the PVC ({delete}), then run this \
@@ -141,40 +147,40 @@ impl<'v> Volumes<'v> {
     }
 
     /// Returns a warning if a claim was recreated and its original data is lost.
-    pub(super) fn lost_of(&self, claim: &Value, now: &Value) -> Option<String> {
+    pub(super) fn data_loss_warning(&self, claim: &Value, now: &Value) -> Option<String> {
         let (name, new) = (
-            text(claim, "/spec/volumeName"),
-            text(now, "/spec/volumeName"),
+            str_at(claim, "/spec/volumeName"),
+            str_at(now, "/spec/volumeName"),
         );
         if name.is_empty() || name == new {
             return None;
         }
-        match self.of_missing(claim) {
-            Volume::Empty(reason) => Some(format!(
+        match self.outcome_for_missing_claim(claim) {
+            VolumeOutcome::Empty(reason) => Some(format!(
                 "warning: the PVC was recreated without its original data ({reason})"
             )),
             _ => None,
         }
     }
 
-    fn of_missing(&self, claim: &Value) -> Volume {
-        let name = text(claim, "/spec/volumeName");
+    fn outcome_for_missing_claim(&self, claim: &Value) -> VolumeOutcome {
+        let name = str_at(claim, "/spec/volumeName");
         if name.is_empty() {
-            return Volume::New;
+            return VolumeOutcome::New;
         }
         match self.live.get(name) {
             Some(volume) => self
-                .in_use(name, volume)
-                .unwrap_or_else(|| of_live(claim, name, volume)),
-            None => self.of_lost(name),
+                .check_disk_conflict(name, volume)
+                .unwrap_or_else(|| outcome_for_live_volume(claim, name, volume)),
+            None => self.outcome_for_deleted_volume(name),
         }
     }
 
     /// Blocks the restore if another volume uses the disk: two pods must not share a filesystem.
-    fn in_use(&self, name: &str, volume: &Value) -> Option<Volume> {
+    fn check_disk_conflict(&self, name: &str, volume: &Value) -> Option<VolumeOutcome> {
         let then = |name: &str| self.past.get(name).copied();
-        let holder = disk::holder(volume, self.live.values().copied(), &then)?;
-        Some(Volume::Waits {
+        let holder = disk::find_conflicting_volume(volume, self.live.values().copied(), &then)?;
+        Some(VolumeOutcome::Waits {
             reason: format!(
                 "volume {name} has been replaced by volume {holder}, which uses the same disk. \
                  To use the data on that disk, create a PVC with spec.volumeName set to \
@@ -186,9 +192,9 @@ impl<'v> Volumes<'v> {
     }
 
     /// Handles a deleted PersistentVolume, whose disk may still exist.
-    pub(super) fn of_lost(&self, name: &str) -> Volume {
+    pub(super) fn outcome_for_deleted_volume(&self, name: &str) -> VolumeOutcome {
         let Some(volume) = self.past.get(name) else {
-            return Volume::Waits {
+            return VolumeOutcome::Waits {
                 reason: format!(
                     "cannot yet determine whether the data on volume {name} was retained. If the \
                      volume was deleted recently, run `kubectl lifeboat backup` to record its \
@@ -198,56 +204,56 @@ impl<'v> Volumes<'v> {
                 endangered: None,
             };
         };
-        if let Some(waits) = self.in_use(name, volume) {
+        if let Some(waits) = self.check_disk_conflict(name, volume) {
             return waits;
         }
-        if !is_kept(volume) {
-            return Volume::Empty("the underlying disk was deleted".into());
+        if !has_retain_policy(volume) {
+            return VolumeOutcome::Empty("the underlying disk was deleted".into());
         }
         let mut volume = (*volume).clone();
-        clean(&mut volume);
+        strip_metadata(&mut volume);
         for field in ["uid", "resourceVersion"] {
-            remove(&mut volume, "/spec/claimRef", field);
+            remove_field(&mut volume, "/spec/claimRef", field);
         }
-        remove_annotations(&mut volume, &OF_BINDING);
-        Volume::Back { volume }
+        remove_annotations(&mut volume, &BINDING_ANNOTATIONS);
+        VolumeOutcome::Back { volume }
     }
 }
 
-fn of_live(claim: &Value, name: &str, volume: &Value) -> Volume {
+fn outcome_for_live_volume(claim: &Value, name: &str, volume: &Value) -> VolumeOutcome {
     let has_owner = volume.pointer("/spec/claimRef").is_some();
     let is_of_claim = ["namespace", "name"].iter().all(|field| {
-        text(volume, &format!("/spec/claimRef/{field}"))
-            == text(claim, &format!("/metadata/{field}"))
+        str_at(volume, &format!("/spec/claimRef/{field}"))
+            == str_at(claim, &format!("/metadata/{field}"))
     });
     if has_owner && !is_of_claim {
-        let other = text(volume, "/spec/claimRef/name");
-        let namespace = text(volume, "/spec/claimRef/namespace");
-        return Volume::Empty(format!(
+        let other = str_at(volume, "/spec/claimRef/name");
+        let namespace = str_at(volume, "/spec/claimRef/namespace");
+        return VolumeOutcome::Empty(format!(
             "volume {name} is now bound to PVC {other} in namespace {namespace}"
         ));
     }
     if is_being_deleted(volume) {
         let again = "Wait for the volume to be deleted, then run this command again";
-        return match is_kept(volume) {
-            true => Volume::Waits {
+        return match has_retain_policy(volume) {
+            true => VolumeOutcome::Waits {
                 reason: format!(
                     "volume {name} is being deleted, but its data will be retained. {again}"
                 ),
                 endangered: None,
             },
-            false => Volume::Waits {
+            false => VolumeOutcome::Waits {
                 reason: format!(
                     "volume {name} is being deleted, and its data will be lost. To keep the \
                      data, set the reclaim policy to Retain now ({}). {again}",
-                    keep(name)
+                    retain_command(name)
                 ),
                 endangered: Some(name.into()),
             },
         };
     }
     let free = json!({"uid": null, "resourceVersion": null});
-    let (patch, note) = match (has_owner, is_kept(volume)) {
+    let (patch, note) = match (has_owner, has_retain_policy(volume)) {
         (false, _) => (
             None,
             format!("volume {name} still exists and will be bound to this PVC"),
@@ -262,11 +268,11 @@ fn of_live(claim: &Value, name: &str, volume: &Value) -> Volume {
             format!(
                 "volume {name} still exists, but its underlying disk is about to be deleted. To \
                  avoid losing the data, run this now: {}",
-                keep(name)
+                retain_command(name)
             ),
         ),
     };
-    Volume::Kept {
+    VolumeOutcome::Kept {
         name: name.into(),
         patch,
         note,
@@ -276,39 +282,44 @@ fn of_live(claim: &Value, name: &str, volume: &Value) -> Volume {
 /// Returns the deleted volumes whose disks may still exist, because their reclaim policy may have
 /// changed after the restore point.
 #[must_use]
-pub fn volumes_in_question(past: &[Value], live: &BTreeMap<Id, Value>) -> BTreeSet<String> {
+pub fn possibly_retained_volumes(
+    past: &[Value],
+    live: &BTreeMap<ObjectId, Value>,
+) -> BTreeSet<String> {
     let of_kind = |kind: &'static str| {
-        let objects = past.iter().map(|object| (Id::of(object), object));
+        let objects = past
+            .iter()
+            .map(|object| (ObjectId::from_object(object), object));
         objects.filter(move |(id, _)| id.is("", kind))
     };
     let kept: BTreeSet<_> = of_kind("PersistentVolume")
-        .filter(|(_, volume)| is_kept(volume))
+        .filter(|(_, volume)| has_retain_policy(volume))
         .map(|(id, _)| id.name)
         .collect();
-    let exists = |name: &str| live.contains_key(&Id::of_volume(name));
+    let exists = |name: &str| live.contains_key(&ObjectId::for_volume(name));
     of_kind("PersistentVolumeClaim")
-        .map(|(_, claim)| text(claim, "/spec/volumeName"))
+        .map(|(_, claim)| str_at(claim, "/spec/volumeName"))
         .filter(|name| !name.is_empty() && !kept.contains(*name) && !exists(name))
         .map(str::to_string)
         .collect()
 }
 
 /// Clears a claim's old binding so that it binds again or gets a new volume.
-pub(super) fn prepare_claim(claim: &mut Value, volume: &Volume) {
-    remove_annotations(claim, &OF_BINDING);
-    if matches!(volume, Volume::New | Volume::Empty(_)) {
-        remove(claim, "/spec", "volumeName");
+pub(super) fn prepare_claim(claim: &mut Value, volume: &VolumeOutcome) {
+    remove_annotations(claim, &BINDING_ANNOTATIONS);
+    if matches!(volume, VolumeOutcome::New | VolumeOutcome::Empty(_)) {
+        remove_field(claim, "/spec", "volumeName");
     }
 }
 
 /// Copies the live binding onto a claim. The binding is immutable, and without it the claim would
 /// be `Lost`.
 pub(super) fn keep_binding(claim: &mut Value, now: &Value) {
-    remove_annotations(claim, &OF_BINDING);
+    remove_annotations(claim, &BINDING_ANNOTATIONS);
     if let (Some(claim), Some(spec)) = (claim.as_object_mut(), now.get("spec")) {
         claim.insert("spec".into(), spec.clone());
     }
-    for name in OF_BINDING {
+    for name in BINDING_ANNOTATIONS {
         let annotations = now.pointer("/metadata/annotations");
         let Some(value) = annotations.and_then(|all| all.get(name)) else {
             continue;
@@ -323,14 +334,14 @@ pub(super) fn keep_binding(claim: &mut Value, now: &Value) {
 }
 
 #[must_use]
-pub fn uses_claim(workload: &Value, claim: &Id) -> bool {
+pub fn uses_claim(workload: &Value, claim: &ObjectId) -> bool {
     let claims = BTreeSet::from([(claim.namespace.clone(), claim.name.clone())]);
-    used_claim(workload, &Id::of(workload), &claims).is_some()
+    first_used_claim(workload, &ObjectId::from_object(workload), &claims).is_some()
 }
 
-pub(super) fn used_claim<'c>(
+pub(super) fn first_used_claim<'c>(
     workload: &Value,
-    id: &Id,
+    id: &ObjectId,
     claims: &'c BTreeSet<(String, String)>,
 ) -> Option<&'c str> {
     used_claims(workload, id, claims).into_iter().next()
@@ -339,20 +350,20 @@ pub(super) fn used_claim<'c>(
 /// Returns those of `claims` that a workload mounts.
 pub(super) fn used_claims<'c>(
     workload: &Value,
-    id: &Id,
+    id: &ObjectId,
     claims: &'c BTreeSet<(String, String)>,
 ) -> Vec<&'c str> {
     let volumes = pod_spec(workload).and_then(|pod| pod.get("volumes"));
     let volumes = volumes.and_then(Value::as_array).into_iter().flatten();
     let named: Vec<_> = volumes
-        .map(|volume| text(volume, "/persistentVolumeClaim/claimName"))
+        .map(|volume| str_at(volume, "/persistentVolumeClaim/claimName"))
         .collect();
     let templates = workload.pointer("/spec/volumeClaimTemplates");
     let templates = templates.and_then(Value::as_array).into_iter().flatten();
     // A StatefulSet names its claims TEMPLATE-NAME-ORDINAL.
     let templates: Vec<_> = templates
         .filter(|_| id.kind == "StatefulSet")
-        .map(|template| format!("{}-{}-", text(template, "/metadata/name"), id.name))
+        .map(|template| format!("{}-{}-", str_at(template, "/metadata/name"), id.name))
         .collect();
     let is_used = |claim: &str| {
         let of_template = |start: &String| {
@@ -393,19 +404,19 @@ mod tests {
         object
     }
 
-    fn fate(now: Option<&Value>, live: &[Value], past: &[Value]) -> Volume {
-        Volumes::new(live.iter(), past.iter()).of(&claim("pv"), now)
+    fn fate(now: Option<&Value>, live: &[Value], past: &[Value]) -> VolumeOutcome {
+        VolumeInventory::new(live.iter(), past.iter()).outcome_for_claim(&claim("pv"), now)
     }
 
-    fn waits(volume: &Volume) -> (&str, Option<&str>) {
+    fn waits(volume: &VolumeOutcome) -> (&str, Option<&str>) {
         match volume {
-            Volume::Waits { reason, endangered } => (reason, endangered.as_deref()),
+            VolumeOutcome::Waits { reason, endangered } => (reason, endangered.as_deref()),
             other => panic!("{other:?}"),
         }
     }
 
     #[test]
-    fn the_disk_of_a_claim_that_is_being_deleted_can_be_saved() {
+    fn disk_of_terminating_claim_can_be_saved() {
         let going = deleted(claim("pv"));
         let fate_now = fate(Some(&going), &[volume("pv", "Delete", "a")], &[]);
         let (reason, endangered) = waits(&fate_now);
@@ -422,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_that_was_made_again_hides_no_volume_with_data() {
+    fn recreated_claim_reports_original_volume() {
         for now in [claim(""), claim("new")] {
             let released = fate(Some(&now), &[volume("pv", "Retain", "a")], &[]);
             let (reason, endangered) = waits(&released);
@@ -437,14 +448,14 @@ mod tests {
             let in_danger = fate(Some(&now), &[volume("pv", "Delete", "a")], &[]);
             assert_eq!(waits(&in_danger).1, Some("pv"));
             let gone = fate(Some(&now), &[], &[volume("pv", "Delete", "a")]);
-            assert_eq!(gone, Volume::Own);
+            assert_eq!(gone, VolumeOutcome::Own);
         }
         let same = fate(Some(&claim("pv")), &[volume("pv", "Delete", "a")], &[]);
-        assert_eq!(same, Volume::Own);
+        assert_eq!(same, VolumeOutcome::Own);
     }
 
     #[test]
-    fn no_disk_gets_two_volumes() {
+    fn disk_in_use_gets_no_second_volume() {
         let past = [volume("pv", "Retain", "a")];
         let taken = fate(None, &[volume("new", "Retain", "a")], &past);
         assert!(
@@ -453,17 +464,17 @@ mod tests {
                 .contains("volume pv has been replaced by volume new, which uses the same disk")
         );
         let free = fate(None, &[volume("new", "Retain", "b")], &past);
-        assert!(matches!(free, Volume::Back { .. }), "{free:?}");
+        assert!(matches!(free, VolumeOutcome::Back { .. }), "{free:?}");
         // The volumes already shared the disk at the restore point.
         let both = [volume("pv", "Retain", "a"), volume("new", "Retain", "a")];
         let shared = fate(None, &both[1..], &both);
-        assert!(matches!(shared, Volume::Back { .. }), "{shared:?}");
+        assert!(matches!(shared, VolumeOutcome::Back { .. }), "{shared:?}");
     }
 
     #[test]
-    fn a_disk_that_can_still_exist_is_not_called_empty() {
+    fn possibly_retained_disk_is_not_reported_empty() {
         let released = fate(None, &[volume("pv", "Delete", "a")], &[]);
-        let Volume::Kept { patch, note, .. } = released else {
+        let VolumeOutcome::Kept { patch, note, .. } = released else {
             panic!("{released:?}");
         };
         let policy = "/spec/persistentVolumeReclaimPolicy";
@@ -477,9 +488,9 @@ mod tests {
                 .contains("cannot yet determine")
         );
         let past = [claim("pv"), volume("pv", "Delete", "a")];
-        let in_question = volumes_in_question(&past, &BTreeMap::new());
+        let in_question = possibly_retained_volumes(&past, &BTreeMap::new());
         assert_eq!(in_question, BTreeSet::from(["pv".to_string()]));
         let past = [claim("pv"), volume("pv", "Retain", "a")];
-        assert!(volumes_in_question(&past, &BTreeMap::new()).is_empty());
+        assert!(possibly_retained_volumes(&past, &BTreeMap::new()).is_empty());
     }
 }

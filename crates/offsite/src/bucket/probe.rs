@@ -1,22 +1,22 @@
 //! Tests whether a store can hold off-site backups, and what its credentials allow.
 
-use crate::bucket::credential_audit::{Theft, Tried};
-use crate::format::{Class, Keep, ROOT};
-use crate::lifecycle::{days, days_of_rule};
+use crate::bucket::credential_audit::{CredentialAudit, PermissionOutcome};
+use crate::format::{OffsiteRetention, ROOT, RetentionClass};
+use crate::lifecycle::{expiration_days, infer_rule_days};
 use crate::mount_check::is_on_node;
-use crate::store::{Locked, Put, Store, StoreError};
+use crate::store::{LockedObject, PutOutcome, Store, StoreError};
 use crate::upload_state::random_id;
 use bytes::Bytes;
 use jiff::{SignedDuration, Timestamp};
 use std::path::Path;
 
 /// Longer than a request takes, but short, because the object cannot be deleted until then.
-const LOCKED_FOR: SignedDuration = SignedDuration::from_secs(10);
-const LOCKS: &str = "yes: `offsite copy --lock` is supported";
+const LOCK_DURATION: SignedDuration = SignedDuration::from_secs(10);
+const LOCK_SUPPORTED: &str = "yes: `offsite copy --lock` is supported";
 const REFUSED: &str = "denied, as recommended for nodes";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Finding {
+pub struct ProbeFinding {
     pub check: &'static str,
     pub result: String,
     /// Whether uploads work despite this result.
@@ -24,15 +24,15 @@ pub struct Finding {
 }
 
 #[derive(Debug)]
-pub struct Probed {
-    pub findings: Vec<Finding>,
+pub struct ProbeReport {
+    pub findings: Vec<ProbeFinding>,
     /// `None` if the store is not writable.
-    pub theft: Option<Theft>,
+    pub theft: Option<CredentialAudit>,
 }
 
 /// Tests a store with small, randomly named objects, and deletes them if permitted.
 #[must_use]
-pub fn probe(store: &dyn Store) -> Probed {
+pub fn probe(store: &dyn Store) -> ProbeReport {
     let id = random_id().unwrap_or_default();
     let mut probe = Probe {
         store,
@@ -41,16 +41,16 @@ pub fn probe(store: &dyn Store) -> Probed {
         versions: Vec::new(),
     };
     let theft = probe.check_write().then(|| {
-        probe.check_rules();
+        probe.check_lifecycle_rules();
         probe.check_disk();
         probe.check_list_and_read();
         probe.check_create_only();
-        probe.check_damage();
+        probe.check_checksums();
         let locked = probe.check_lock();
         probe.check_clock();
-        probe.steal(locked)
+        probe.audit_credentials(locked)
     });
-    Probed {
+    ProbeReport {
         findings: probe.findings,
         theft,
     }
@@ -59,7 +59,7 @@ pub fn probe(store: &dyn Store) -> Probed {
 struct Probe<'s> {
     store: &'s dyn Store,
     name: String,
-    findings: Vec<Finding>,
+    findings: Vec<ProbeFinding>,
     /// Names and version IDs of the object versions that must be deleted afterward.
     versions: Vec<(String, String)>,
 }
@@ -68,8 +68,13 @@ const CONTENT: Bytes = Bytes::from_static(b"written by etcd-lifeboat offsite pro
 
 impl Probe<'_> {
     /// Records a finding. An error makes the store unusable only if `is_needed`.
-    fn note(&mut self, check: &'static str, result: Result<String, String>, is_needed: bool) {
-        self.findings.push(Finding {
+    fn add_finding(
+        &mut self,
+        check: &'static str,
+        result: Result<String, String>,
+        is_needed: bool,
+    ) {
+        self.findings.push(ProbeFinding {
             check,
             is_usable: result.is_ok() || !is_needed,
             result: result.unwrap_or_else(|problem| problem),
@@ -77,7 +82,7 @@ impl Probe<'_> {
     }
 
     /// Records the object version that the last request created.
-    fn made(&mut self, name: &str) {
+    fn track_version(&mut self, name: &str) {
         let version = self.store.last_version();
         self.versions
             .extend(version.map(|version| (name.to_string(), version)));
@@ -87,20 +92,22 @@ impl Probe<'_> {
         let written = self.store.put(&self.name, CONTENT);
         let is_written = written.is_ok();
         if is_written {
-            self.made(&self.name.clone());
+            self.track_version(&self.name.clone());
         }
         let written = written.map(|_| "yes".into());
-        self.note("write", written.map_err(|error| error.to_string()), true);
+        self.add_finding("write", written.map_err(|error| error.to_string()), true);
         is_written
     }
 
     /// Checks the response to the write for a lifecycle rule. The generated rules, which are safe,
     /// do not match probe objects.
-    fn check_rules(&mut self) {
+    fn check_lifecycle_rules(&mut self) {
         if let Some(expiration) = self.store.last_expiration() {
-            let found = days_of_rule(expiration.at, self.now());
+            let found = infer_rule_days(expiration.at, self.now());
             let rule = format!("a lifecycle rule deletes objects after {found} days");
-            let result = match Some(found) < days(Keep::default(), Class::Month) {
+            let result = match Some(found)
+                < expiration_days(OffsiteRetention::default(), RetentionClass::Month)
+            {
                 true => Err(format!(
                     "{rule}, which is too short for the default retention policy (--keep). \
                      Replace the rule with those generated by `etcd-lifeboat offsite lifecycle`"
@@ -109,7 +116,7 @@ impl Probe<'_> {
                     "{rule}, which is long enough for the default retention policy (--keep)"
                 )),
             };
-            self.note("lifecycle", result, false);
+            self.add_finding("lifecycle", result, false);
         }
     }
 
@@ -118,54 +125,54 @@ impl Probe<'_> {
             let found = "the directory is on this machine's system disk, so the backups would be \
              lost with the machine. If you meant to use another disk or a network share, check \
              that it is mounted";
-            self.note("disk", Err(found.into()), false);
+            self.add_finding("disk", Err(found.into()), false);
         }
     }
 
     fn check_list_and_read(&mut self) {
-        let listed = match self.lists(&self.name) {
+        let listed = match self.is_listed(&self.name) {
             Ok(true) => Ok("yes".into()),
             Ok(false) => {
                 Err("no: the object that was just written is missing from the listing".into())
             }
             Err(error) => Err(error.to_string()),
         };
-        self.note("list", listed, true);
+        self.add_finding("list", listed, true);
         let read = match self.store.get(&self.name, 1 << 10) {
             Ok(read) if read == CONTENT => Ok("yes".into()),
             Ok(_) => Err("no: the data read back differs from what was written".into()),
             Err(StoreError::Refused { .. }) => Ok(REFUSED.into()),
             Err(error) => Err(error.to_string()),
         };
-        self.note("read", read, false);
+        self.add_finding("read", read, false);
     }
 
-    fn lists(&self, name: &str) -> Result<bool, StoreError> {
+    fn is_listed(&self, name: &str) -> Result<bool, StoreError> {
         let found = self.store.list(&format!("{ROOT}/probe"))?;
         Ok(found.iter().any(|found| found.name == name))
     }
 
     fn check_create_only(&mut self) {
         let again = match self.store.put(&self.name, "overwritten\n".into()) {
-            Ok(Put::Exists) => Ok("yes, with conditional writes".into()),
-            Ok(Put::Created) => {
-                self.made(&self.name.clone());
+            Ok(PutOutcome::Exists) => Ok("yes, with conditional writes".into()),
+            Ok(PutOutcome::Created) => {
+                self.track_version(&self.name.clone());
                 Err("no: the destination ignores If-None-Match, so objects can be replaced".into())
             }
             Err(error) => Err(error.to_string()),
         };
-        self.note("prevent overwrites", again, false);
+        self.add_finding("prevent overwrites", again, false);
     }
 
-    fn check_damage(&mut self) {
+    fn check_checksums(&mut self) {
         let damaged = format!("{}-damaged", self.name);
-        let Some(written) = self.store.put_damaged(&damaged, CONTENT) else {
+        let Some(written) = self.store.put_corrupted(&damaged, CONTENT) else {
             return;
         };
         if written.is_ok() {
-            self.made(&damaged);
+            self.track_version(&damaged);
         }
-        let is_kept = written.is_ok() || self.lists(&damaged).unwrap_or_default();
+        let is_kept = written.is_ok() || self.is_listed(&damaged).unwrap_or_default();
         let notices = match is_kept {
             false => Ok("yes".into()),
             true => Err(
@@ -175,27 +182,27 @@ impl Probe<'_> {
                     .into(),
             ),
         };
-        self.note("verify checksums", notices, false);
+        self.add_finding("verify checksums", notices, false);
         if is_kept {
             let _ = self.remove(&damaged);
         }
     }
 
     /// Returns the locked object, if any.
-    fn check_lock(&mut self) -> Option<(String, Locked)> {
+    fn check_lock(&mut self) -> Option<(String, LockedObject)> {
         let name = format!("{}-locked", self.name);
         let locked = self
             .store
-            .put_locked(&name, CONTENT, self.now() + LOCKED_FOR);
+            .put_locked(&name, CONTENT, self.now() + LOCK_DURATION);
         let (result, locked) = match locked {
-            Some(Ok(locked)) if locked.is_shown => (Ok(LOCKS.into()), Some(locked)),
+            Some(Ok(locked)) if locked.is_shown => (Ok(LOCK_SUPPORTED.into()), Some(locked)),
             Some(Ok(locked)) => {
                 let unknown = "unknown: the destination does not report the lock status of objects";
                 (Err(unknown.into()), Some(locked))
             }
             Some(Err(error)) => {
                 // Some stores write the object before they reject its lock.
-                if self.lists(&name).unwrap_or_default() {
+                if self.is_listed(&name).unwrap_or_default() {
                     let _ = self.remove(&name);
                 }
                 let no = format!(
@@ -210,7 +217,7 @@ impl Probe<'_> {
                 (Err(no.into()), None)
             }
         };
-        self.note("lock", result, false);
+        self.add_finding("lock", result, false);
         locked.map(|locked| (name, locked))
     }
 
@@ -235,44 +242,49 @@ impl Probe<'_> {
             }
             None => Ok("same as this machine".into()),
         };
-        self.note("clock", clock, true);
+        self.add_finding("clock", clock, true);
     }
 
     /// Attempts each destructive operation on the probe's objects, which also cleans them up.
-    fn steal(&mut self, locked: Option<(String, Locked)>) -> Theft {
+    fn audit_credentials(&mut self, locked: Option<(String, LockedObject)>) -> CredentialAudit {
         let name = self.name.clone();
         let overwritten = self.store.overwrite(&name, "overwritten\n".into());
-        let overwrites = Tried::of(&overwritten);
+        let overwrites = PermissionOutcome::from_result(&overwritten);
         if overwritten.is_ok() {
-            self.made(&name);
+            self.track_version(&name);
         }
         let keeps_versions = !self.versions.is_empty();
-        let removes = Tried::of(&self.remove(&name));
+        let removes = PermissionOutcome::from_result(&self.remove(&name));
         let removed = match &removes {
-            Tried::Possible => {
+            PermissionOutcome::Possible => {
                 "allowed, but nodes do not need this permission; only `offsite prune` does".into()
             }
-            Tried::Unknown(problem) => {
+            PermissionOutcome::Unknown(problem) => {
                 format!("unknown: {problem}; test object {name} was left behind")
             }
-            Tried::Refused => format!("{REFUSED}; test object {name} was left behind"),
+            PermissionOutcome::Refused => format!("{REFUSED}; test object {name} was left behind"),
         };
         let removes_versions = self.remove_versions();
-        let can_clean = removes_versions == Some(Tried::Possible);
-        let ends_locks = locked.and_then(|(name, locked)| self.end_lock(&name, &locked, can_clean));
-        self.note("delete", Ok(removed), false);
+        let can_clean = removes_versions == Some(PermissionOutcome::Possible);
+        let ends_locks =
+            locked.and_then(|(name, locked)| self.try_bypass_lock(&name, &locked, can_clean));
+        self.add_finding("delete", Ok(removed), false);
         let kept = match keeps_versions {
             true => "allowed: the previous version is kept",
             false => "allowed: the previous content is lost",
         };
-        self.note_tried("overwrite", &overwrites, kept);
+        self.add_permission_finding("overwrite", &overwrites, kept);
         if let Some(tried) = &removes_versions {
-            self.note_tried("delete old versions", tried, "allowed");
+            self.add_permission_finding("delete old versions", tried, "allowed");
         }
         if let Some(tried) = &ends_locks {
-            self.note_tried("bypass a lock", tried, "allowed for governance-mode locks");
+            self.add_permission_finding(
+                "bypass a lock",
+                tried,
+                "allowed for governance-mode locks",
+            );
         }
-        Theft {
+        CredentialAudit {
             overwrites,
             removes,
             removes_versions,
@@ -280,13 +292,18 @@ impl Probe<'_> {
         }
     }
 
-    fn note_tried(&mut self, check: &'static str, tried: &Tried, possible: &str) {
+    fn add_permission_finding(
+        &mut self,
+        check: &'static str,
+        tried: &PermissionOutcome,
+        possible: &str,
+    ) {
         let result = match tried {
-            Tried::Possible => possible.into(),
-            Tried::Refused => REFUSED.into(),
-            Tried::Unknown(problem) => format!("unknown: {problem}"),
+            PermissionOutcome::Possible => possible.into(),
+            PermissionOutcome::Refused => REFUSED.into(),
+            PermissionOutcome::Unknown(problem) => format!("unknown: {problem}"),
         };
-        self.note(check, Ok(result), false);
+        self.add_finding(check, Ok(result), false);
     }
 
     /// Deletes an object. In a versioned bucket, this creates a delete marker, which is a version
@@ -294,18 +311,18 @@ impl Probe<'_> {
     fn remove(&mut self, name: &str) -> Result<(), StoreError> {
         let removed = self.store.remove(name);
         if removed.is_ok() {
-            self.made(name);
+            self.track_version(name);
         }
         removed
     }
 
     /// Deletes the recorded versions. Returns `None` if there are none.
-    fn remove_versions(&mut self) -> Option<Tried> {
+    fn remove_versions(&mut self) -> Option<PermissionOutcome> {
         let mut worst = None;
         for (name, version) in std::mem::take(&mut self.versions) {
             let removed = self.store.remove_version(&name, &version, false)?;
-            let tried = Tried::of(&removed);
-            if worst != Some(Tried::Possible) {
+            let tried = PermissionOutcome::from_result(&removed);
+            if worst != Some(PermissionOutcome::Possible) {
                 worst = Some(tried);
             }
         }
@@ -313,7 +330,12 @@ impl Probe<'_> {
     }
 
     /// Tries to bypass an object lock. Returns `None` if the store does not enforce locks.
-    fn end_lock(&mut self, name: &str, locked: &Locked, can_clean: bool) -> Option<Tried> {
+    fn try_bypass_lock(
+        &mut self,
+        name: &str,
+        locked: &LockedObject,
+        can_clean: bool,
+    ) -> Option<PermissionOutcome> {
         let Some(version) = &locked.version else {
             let _ = self.store.remove(name);
             return None;
@@ -322,14 +344,16 @@ impl Probe<'_> {
         if remove(false)?.is_ok() {
             return None;
         }
-        let ended = Tried::of(&remove(true)?);
-        if can_clean || ended == Tried::Possible {
+        let ended = PermissionOutcome::from_result(&remove(true)?);
+        if can_clean || ended == PermissionOutcome::Possible {
             // Only the lock can have prevented the first deletion.
             let locks = self.findings.iter_mut().find(|one| one.check == "lock");
-            locks.into_iter().for_each(|one| one.result = LOCKS.into());
+            locks
+                .into_iter()
+                .for_each(|one| one.result = LOCK_SUPPORTED.into());
         }
-        if can_clean && ended != Tried::Possible {
-            std::thread::sleep(LOCKED_FOR.unsigned_abs());
+        if can_clean && ended != PermissionOutcome::Possible {
+            std::thread::sleep(LOCK_DURATION.unsigned_abs());
             let _ = remove(false);
         }
         Some(ended)

@@ -1,10 +1,10 @@
 //! Generates commands that protect off-site backups from stolen credentials. Performs no I/O.
 
-use crate::bucket::credential_audit::{Theft, Tried};
-use crate::format::{Class, Keep, ROOT};
-use crate::lifecycle::days;
-use crate::rule_name::own_name;
-use crate::store::{Protocol, StoreUrl};
+use crate::bucket::credential_audit::{CredentialAudit, PermissionOutcome};
+use crate::format::{OffsiteRetention, ROOT, RetentionClass};
+use crate::lifecycle::expiration_days;
+use crate::rule_name::rule_name_for;
+use crate::store::{BucketProtocol, StoreUrl};
 use ::object_store::path::Path;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
@@ -13,7 +13,7 @@ use text::shell::ShellCommand;
 
 /// The S3 implementations that need different commands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Software {
+enum S3Implementation {
     Amazon,
     MinIo,
     /// Policies identify a user by access key (versitygw, auth/bucket_policy_principals.go).
@@ -23,13 +23,13 @@ enum Software {
     Other,
 }
 
-impl Software {
-    fn of(name: Option<&str>) -> Self {
+impl S3Implementation {
+    fn from_server_header(name: Option<&str>) -> Self {
         match name {
-            Some("AmazonS3") => Software::Amazon,
-            Some(name) if name.starts_with("MinIO") => Software::MinIo,
-            Some("VERSITYGW") => Software::Versity,
-            _ => Software::Other,
+            Some("AmazonS3") => S3Implementation::Amazon,
+            Some(name) if name.starts_with("MinIO") => S3Implementation::MinIo,
+            Some("VERSITYGW") => S3Implementation::Versity,
+            _ => S3Implementation::Other,
         }
     }
 }
@@ -39,7 +39,7 @@ impl Software {
 pub fn protection(
     place: &StoreUrl,
     software: Option<&str>,
-    theft: &Theft,
+    theft: &CredentialAudit,
     now: Timestamp,
 ) -> Vec<Instruction> {
     let StoreUrl::Bucket {
@@ -54,17 +54,17 @@ pub fn protection(
         )];
     };
     match protocol {
-        Protocol::S3 => {
+        BucketProtocol::S3 => {
             let bucket = Bucket {
                 name: bucket,
-                policy_name: own_name(bucket, prefix),
+                policy_name: rule_name_for(bucket, prefix),
                 // Percent-encoded like the object names.
                 copies: Path::from(format!("{prefix}/{ROOT}")).to_string(),
             };
-            bucket.protection(Software::of(software), theft)
+            bucket.protection(S3Implementation::from_server_header(software), theft)
         }
-        Protocol::Azure => azure(bucket, now),
-        Protocol::Google => google(bucket),
+        BucketProtocol::Azure => azure(bucket, now),
+        BucketProtocol::Google => google(bucket),
     }
 }
 
@@ -76,24 +76,24 @@ struct Bucket<'b> {
 }
 
 impl Bucket<'_> {
-    fn protection(&self, software: Software, theft: &Theft) -> Vec<Instruction> {
+    fn protection(&self, software: S3Implementation, theft: &CredentialAudit) -> Vec<Instruction> {
         let mut steps = Vec::new();
 
-        let can = |tried: &Tried| *tried != Tried::Refused;
-        if software == Software::Amazon {
+        let can = |tried: &PermissionOutcome| *tried != PermissionOutcome::Refused;
+        if software == S3Implementation::Amazon {
             if can(&theft.overwrites) {
                 steps.push(step(
                     "Configure the bucket to reject overwrites. The following command \
                      replaces the bucket policy; if the bucket already has a policy, add \
                      the statement to it instead",
-                    vec![self.put_policy(&self.written_once())],
+                    vec![self.put_policy(&self.write_once_policy())],
                 ));
             }
         } else if theft.removes_versions.is_none() {
             steps.push(step(
                 "Enable versioning on the bucket so that overwritten backups can be recovered",
                 vec![match software {
-                    Software::MinIo => ShellCommand::new("mc version enable")
+                    S3Implementation::MinIo => ShellCommand::new("mc version enable")
                         .arg(format!("ALIAS/{}", self.name))
                         .into(),
                     _ => ShellCommand::new("aws s3api put-bucket-versioning")
@@ -105,12 +105,15 @@ impl Bucket<'_> {
         }
         let others = [&theft.removes_versions, &theft.ends_locks];
         if can(&theft.removes) || others.into_iter().flatten().any(can) {
-            steps.push(self.rights(software, None));
+            steps.push(self.grant_permissions(software, None));
             if theft.ends_locks.is_some() {
-                steps.push(self.rights(software, days(Keep::default(), Class::Month)));
+                steps.push(self.grant_permissions(
+                    software,
+                    expiration_days(OffsiteRetention::default(), RetentionClass::Month),
+                ));
             }
         }
-        if theft.ends_locks == Some(Tried::Refused) {
+        if theft.ends_locks == Some(PermissionOutcome::Refused) {
             steps.push(step(
                 "Alternatively, lock the backups with `offsite copy --lock governance`. These \
                  credentials cannot bypass the lock",
@@ -123,13 +126,13 @@ impl Bucket<'_> {
     /// Returns a policy that denies unconditional writes. It also denies multipart uploads, which
     /// cannot carry the header and are not used for backups:
     /// <https://docs.aws.amazon.com/AmazonS3/latest/userguide/conditional-writes-enforce.html>
-    fn written_once(&self) -> Value {
+    fn write_once_policy(&self) -> Value {
         policy(&[json!({
             "Sid": "WriteCopiesOnce",
             "Effect": "Deny",
             "Principal": "*",
             "Action": "s3:PutObject",
-            "Resource": self.objects(),
+            "Resource": self.objects_arn(),
             "Condition": {"Null": {"s3:if-none-match": "true"}},
         })])
     }
@@ -137,7 +140,11 @@ impl Bucket<'_> {
     /// Grants a node's minimal permissions. The lock duration is capped, because an attacker could
     /// otherwise set an irrevocable lock of a hundred years:
     /// <https://docs.aws.amazon.com/AmazonS3/latest/userguide/object-lock-managing.html>
-    fn rights(&self, software: Software, locks_days: Option<i64>) -> Instruction {
+    fn grant_permissions(
+        &self,
+        software: S3Implementation,
+        locks_days: Option<i64>,
+    ) -> Instruction {
         let text = match locks_days {
             None => "Grant only the following permissions to the user that uploads backups".into(),
             Some(days) => format!(
@@ -151,7 +158,7 @@ impl Bucket<'_> {
         let write = json!({
             "Effect": "Allow",
             "Action": actions,
-            "Resource": [self.objects()],
+            "Resource": [self.objects_arn()],
         });
         let list = json!({
             "Effect": "Allow",
@@ -162,7 +169,7 @@ impl Bucket<'_> {
             json!({
                 "Effect": "Deny",
                 "Action": ["s3:PutObjectRetention"],
-                "Resource": [self.objects()],
+                "Resource": [self.objects_arn()],
                 "Condition": {"NumericGreaterThan": {"s3:object-lock-remaining-retention-days": days.to_string()}},
             })
         });
@@ -171,7 +178,7 @@ impl Bucket<'_> {
         let policy_name = &self.policy_name;
         match software {
             // https://docs.aws.amazon.com/cli/latest/reference/iam/put-user-policy.html
-            Software::Amazon => step(
+            S3Implementation::Amazon => step(
                 &format!("{text}. For an IAM role, use put-role-policy"),
                 vec![
                     ShellCommand::new("aws iam put-user-policy --user-name USER")
@@ -181,7 +188,7 @@ impl Bucket<'_> {
                 ],
             ),
             // https://min.io/docs/minio/linux/reference/minio-mc-admin/mc-admin-policy.html
-            Software::MinIo => step(
+            S3Implementation::MinIo => step(
                 &format!("{text}. Replace ALIAS with your mc alias for this server"),
                 vec![
                     ShellCommand::new("echo")
@@ -199,16 +206,16 @@ impl Bucket<'_> {
                 ],
             ),
             // https://docs.ceph.com/en/latest/radosgw/bucketpolicy/
-            Software::Versity | Software::Other => {
+            S3Implementation::Versity | S3Implementation::Other => {
                 let user = match software {
-                    Software::Versity => "USER",
+                    S3Implementation::Versity => "USER",
                     _ => "arn:aws:iam:::user/USER",
                 };
                 for statement in &mut statements {
                     statement["Principal"] = json!({"AWS": [user]});
                 }
                 let more = match locks_days {
-                    None if software == Software::Versity => {
+                    None if software == S3Implementation::Versity => {
                         "Replace USER with the access key used by the nodes. Do not use the \
                          bucket owner's account, which always has full access"
                     }
@@ -234,7 +241,7 @@ impl Bucket<'_> {
         }
     }
 
-    fn objects(&self) -> String {
+    fn objects_arn(&self) -> String {
         format!("arn:aws:s3:::{}/{}/*", self.name, self.copies)
     }
 
@@ -295,25 +302,25 @@ fn policy(statements: &[Value]) -> Value {
 mod tests {
     use super::*;
 
-    fn commands(place: &str, software: Option<&str>, theft: &Theft) -> Vec<String> {
+    fn commands(place: &str, software: Option<&str>, theft: &CredentialAudit) -> Vec<String> {
         let now = "2026-12-22T00:00:00Z".parse().unwrap();
         let steps = protection(&place.parse().unwrap(), software, theft, now);
         steps.into_iter().flat_map(|step| step.commands).collect()
     }
 
     /// Returns an audit of an unversioned bucket in which everything is permitted.
-    fn careless() -> Theft {
-        Theft {
-            overwrites: Tried::Possible,
-            removes: Tried::Possible,
+    fn unrestricted() -> CredentialAudit {
+        CredentialAudit {
+            overwrites: PermissionOutcome::Possible,
+            removes: PermissionOutcome::Possible,
             removes_versions: None,
             ends_locks: None,
         }
     }
 
     #[test]
-    fn each_store_gets_its_own_commands_with_the_names_filled_in() {
-        let minio = commands("s3://backups/etcd", Some("MinIO"), &careless());
+    fn commands_match_the_provider() {
+        let minio = commands("s3://backups/etcd", Some("MinIO"), &unrestricted());
         assert_eq!(minio[0], "mc version enable ALIAS/backups");
         assert!(minio[1].contains(r#""arn:aws:s3:::backups/etcd/lifeboat1/*""#));
         assert!(minio[1].ends_with("> etcd-copies-backups-etcd-076dee.json"));
@@ -322,28 +329,28 @@ mod tests {
             "mc admin policy attach ALIAS etcd-copies-backups-etcd-076dee --user USER"
         );
         assert_eq!(
-            commands("s3://backups", None, &careless())[0],
+            commands("s3://backups", None, &unrestricted())[0],
             "aws s3api put-bucket-versioning --bucket backups --versioning-configuration Status=Enabled"
         );
         assert_eq!(
-            commands("az://backups/etcd", None, &careless()),
+            commands("az://backups/etcd", None, &unrestricted()),
             [
                 "az storage container generate-sas --name backups --permissions cl --expiry 2027-12-22 --https-only --output tsv"
             ]
         );
         assert_eq!(
-            commands("gs://backups/etcd", None, &careless())[0],
+            commands("gs://backups/etcd", None, &unrestricted())[0],
             "gcloud storage buckets add-iam-policy-binding gs://backups --member=serviceAccount:ACCOUNT --role=roles/storage.objectCreator"
         );
-        assert!(commands("file:///mnt/nfs", None, &careless()).is_empty());
+        assert!(commands("file:///mnt/nfs", None, &unrestricted()).is_empty());
     }
 
     #[test]
-    fn a_thief_can_lock_nothing_or_only_for_as_long_as_copies_stay() {
-        let locks = Theft {
-            removes_versions: Some(Tried::Possible),
-            ends_locks: Some(Tried::Possible),
-            ..careless()
+    fn lock_duration_is_capped_at_retention() {
+        let locks = CredentialAudit {
+            removes_versions: Some(PermissionOutcome::Possible),
+            ends_locks: Some(PermissionOutcome::Possible),
+            ..unrestricted()
         };
         for software in ["AmazonS3", "MinIO", "Ceph"] {
             let all = commands("s3://backups", Some(software), &locks);
@@ -359,10 +366,10 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_open_is_closed() {
-        let overwrites = Theft {
-            removes: Tried::Refused,
-            ..careless()
+    fn only_found_weaknesses_are_fixed() {
+        let overwrites = CredentialAudit {
+            removes: PermissionOutcome::Refused,
+            ..unrestricted()
         };
         let commands = commands("s3://backups", Some("AmazonS3"), &overwrites);
         assert_eq!(commands.len(), 1);

@@ -1,27 +1,27 @@
 //! Groups the off-site backups of individual nodes into backups of a cluster.
 
-use crate::download::backup::Copy;
+use crate::download::backup::OffsiteBackup;
 use jiff::SignedDuration;
-use repository::directory::time_of_name;
+use repository::directory::parse_backup_time;
 
 /// The window within which the nodes of a cluster take their staggered backups.
-pub const TOGETHER: SignedDuration = SignedDuration::from_mins(15);
+pub const GROUP_WINDOW: SignedDuration = SignedDuration::from_mins(15);
 
 /// Groups backups that different nodes took at about the same time. Input and output are newest
 /// first.
 #[must_use]
-pub fn of_clusters(copies: Vec<Copy>) -> Vec<Vec<Copy>> {
-    let mut backups: Vec<Vec<Copy>> = Vec::new();
+pub fn group_by_cluster_backup(copies: Vec<OffsiteBackup>) -> Vec<Vec<OffsiteBackup>> {
+    let mut backups: Vec<Vec<OffsiteBackup>> = Vec::new();
     for copy in copies {
         // Only the last group of a cluster can still be incomplete.
         let last = backups.iter_mut().rev().find(|backup| {
             let first = backup.first();
             first.is_some_and(|first| !is_other_cluster(&copy, first))
         });
-        if last.as_ref().is_some_and(|last| repeats(&copy, last)) {
+        if last.as_ref().is_some_and(|last| is_duplicate(&copy, last)) {
             continue;
         }
-        match last.filter(|last| belongs(&copy, last)) {
+        match last.filter(|last| belongs_to_group(&copy, last)) {
             Some(last) => last.push(copy),
             None => backups.push(vec![copy]),
         }
@@ -31,8 +31,8 @@ pub fn of_clusters(copies: Vec<Copy>) -> Vec<Vec<Copy>> {
 
 /// Returns whether the group already has this backup, which may have been uploaded again for other
 /// keys or as the final backup of an incarnation.
-fn repeats(copy: &Copy, backup: &[Copy]) -> bool {
-    let id = |copy: &Copy| {
+fn is_duplicate(copy: &OffsiteBackup, backup: &[OffsiteBackup]) -> bool {
+    let id = |copy: &OffsiteBackup| {
         (
             copy.key.holder.node.clone(),
             copy.backup.clone(),
@@ -45,7 +45,10 @@ fn repeats(copy: &Copy, backup: &[Copy]) -> bool {
 /// Returns the final backup of the previous incarnation that `copy` belongs to, judging by names.
 /// `last` holds the final backups of all previous incarnations.
 #[must_use]
-pub fn end_of_life<'c>(copy: &Copy, last: &[&'c Copy]) -> Option<&'c Copy> {
+pub fn final_backup_of_incarnation<'c>(
+    copy: &OffsiteBackup,
+    last: &[&'c OffsiteBackup],
+) -> Option<&'c OffsiteBackup> {
     let holder = &copy.key.holder;
     let of_node = last.iter().filter(|last| {
         let other = &last.key.holder;
@@ -55,24 +58,24 @@ pub fn end_of_life<'c>(copy: &Copy, last: &[&'c Copy]) -> Option<&'c Copy> {
     after.min_by_key(|last| &last.backup).copied()
 }
 
-fn belongs(copy: &Copy, backup: &[Copy]) -> bool {
-    let time = |copy: &Copy| time_of_name(&copy.made);
+fn belongs_to_group(copy: &OffsiteBackup, backup: &[OffsiteBackup]) -> bool {
+    let time = |copy: &OffsiteBackup| parse_backup_time(&copy.made);
     let apart = backup.first().and_then(time).zip(time(copy));
     let node = &copy.key.holder.node;
-    apart.is_some_and(|(newest, own)| newest.duration_since(own).abs() <= TOGETHER)
+    apart.is_some_and(|(newest, own)| newest.duration_since(own).abs() <= GROUP_WINDOW)
         && backup.iter().all(|other| {
             // Independent servers with default addresses have the same IDs.
             let is_same_member = copy.member.is_some() && other.member == copy.member;
             other.key.holder.node != *node
                 && !is_same_member
                 && !is_other_cluster(copy, other)
-                && has_one_history(other.revision, copy.revision)
+                && can_share_history(other.revision, copy.revision)
         })
 }
 
 /// Returns whether two backups are known to belong to different clusters.
 #[must_use]
-pub fn is_other_cluster(one: &Copy, other: &Copy) -> bool {
+pub fn is_other_cluster(one: &OffsiteBackup, other: &OffsiteBackup) -> bool {
     let known = one.cluster.as_ref().zip(other.cluster.as_ref());
     one.key.holder.cluster != other.key.holder.cluster
         || known.is_some_and(|(one, other)| one != other)
@@ -80,29 +83,29 @@ pub fn is_other_cluster(one: &Copy, other: &Copy) -> bool {
 
 /// Returns whether revisions taken within 15 minutes can belong to one history. A reset cluster is
 /// far behind, and a restored one can be far ahead.
-pub(crate) fn has_one_history(newer: i64, older: i64) -> bool {
+pub(crate) fn can_share_history(newer: i64, older: i64) -> bool {
     /// etcd commits about 10,000 revisions per second.
-    const MOST: i64 = 100_000_000;
-    newer >= older / 2 && newer.saturating_sub(older) < MOST
+    const MAX_REVISION_GAP: i64 = 100_000_000;
+    newer >= older / 2 && newer.saturating_sub(older) < MAX_REVISION_GAP
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::format::{Key, Kind, LineageId};
+    use crate::format::{LineageId, OffsiteKey, OffsiteObjectKind};
 
-    fn copy(node: &str, cluster: u64, backup: &str) -> Copy {
+    fn copy(node: &str, cluster: u64, backup: &str) -> OffsiteBackup {
         let revision = 7;
-        let mut key: Key = "lifeboat1/h/manifest/0000000000000001/n-0000000000000001/20270102T150405Z/2026-12-21_030000-r7.age"
+        let mut key: OffsiteKey = "lifeboat1/h/manifest/0000000000000001/n-0000000000000001/20270102T150405Z/2026-12-21_030000-r7.age"
             .parse()
             .unwrap();
         key.holder.node = node.into();
         key.holder.cluster = cluster;
-        key.kind = Kind::Manifest {
+        key.kind = OffsiteObjectKind::Manifest {
             backup: backup.into(),
             revision,
         };
-        Copy {
+        OffsiteBackup {
             key,
             backup: backup.into(),
             revision,
@@ -116,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn the_copies_of_three_nodes_are_one_backup_of_their_cluster() {
+    fn node_backups_are_grouped_by_cluster() {
         let all = [
             ("a", 1, "2026-12-21_040130"),
             ("c", 1, "2026-12-21_040100"),
@@ -130,7 +133,7 @@ mod tests {
             ("c", 1, "2026-12-21_005900"),
         ];
         let copies = all.map(|(node, cluster, name)| copy(node, cluster, name));
-        let backups = of_clusters(copies.to_vec());
+        let backups = group_by_cluster_backup(copies.to_vec());
         let nodes = backups.iter().map(|backup| {
             let nodes = backup.iter().map(|copy| copy.key.holder.node.as_str());
             nodes.collect::<String>()
@@ -139,23 +142,23 @@ mod tests {
     }
 
     #[test]
-    fn copies_of_different_clusters_are_never_one_backup_though_their_ids_are_the_same() {
+    fn different_clusters_with_same_id_are_not_grouped() {
         let newer = copy("a", 1, "2026-12-21_040130");
         let older = copy("b", 1, "2026-12-21_040100");
-        let backups = |newer: &Copy, older: &Copy| {
+        let backups = |newer: &OffsiteBackup, older: &OffsiteBackup| {
             let all = vec![newer.clone(), older.clone()];
-            of_clusters(all).len()
+            group_by_cluster_backup(all).len()
         };
         assert_eq!(backups(&newer, &older), 1);
         // A member that lags slightly has the same history.
-        let at = |copy: &Copy, revision| Copy {
+        let at = |copy: &OffsiteBackup, revision| OffsiteBackup {
             revision,
             ..copy.clone()
         };
         assert_eq!(backups(&at(&newer, 300), &at(&older, 303)), 1);
         assert_eq!(backups(&at(&newer, 7), &at(&older, 303)), 2);
         assert_eq!(backups(&at(&newer, 1_000_000_303), &at(&older, 303)), 2);
-        let of = |copy: &Copy, cluster: &str| Copy {
+        let of = |copy: &OffsiteBackup, cluster: &str| OffsiteBackup {
             cluster: Some(cluster.into()),
             ..copy.clone()
         };
@@ -165,12 +168,12 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_is_of_a_former_cluster_if_its_node_has_marked_the_end_after_it() {
+    fn backups_up_to_a_final_backup_are_of_previous_cluster() {
         let mut end = copy("a", 1, "2026-12-21_040000");
-        end.key.holder.lineage = LineageId::of_former(1, "a", &end.backup, "");
+        end.key.holder.lineage = LineageId::for_final_backup(1, "a", &end.backup, "");
         let last = [&end];
         let ended = |node, cluster, name| {
-            let found = end_of_life(&copy(node, cluster, name), &last);
+            let found = final_backup_of_incarnation(&copy(node, cluster, name), &last);
             found.is_some()
         };
         assert!(ended("a", 1, "2026-12-21_040000") && ended("a", 1, "2026-12-01_000000"));
@@ -178,6 +181,6 @@ mod tests {
         assert!(!ended("b", 1, "2026-12-01_000000") && !ended("a", 2, "2026-12-01_000000"));
         // A backup that was uploaded twice counts once.
         let both = vec![end.clone(), copy("a", 1, "2026-12-21_040000")];
-        assert_eq!(of_clusters(both), [[end]]);
+        assert_eq!(group_by_cluster_backup(both), [[end]]);
     }
 }

@@ -1,22 +1,25 @@
 //! Determines when off-site backups were taken, correcting names that a wrong clock produced.
 
-use crate::format::{Holder, Key, Kind};
+use crate::format::{Lineage, OffsiteKey, OffsiteObjectKind};
 use jiff::{SignedDuration, Timestamp};
-use repository::directory::name_of;
+use repository::directory::format_backup_name;
 use std::collections::BTreeMap;
 
 /// How far ahead a node's clock may be.
-const GRACE: SignedDuration = SignedDuration::from_hours(24);
+const MAX_CLOCK_LEAD: SignedDuration = SignedDuration::from_hours(24);
 /// An active node uploads at least once in this period.
-const PAUSE: SignedDuration = SignedDuration::from_hours(32 * 24);
+const MAX_UPLOAD_GAP: SignedDuration = SignedDuration::from_hours(32 * 24);
 const WEEK: SignedDuration = SignedDuration::from_hours(7 * 24);
 
 /// Returns the upload time if the backup's name is in the future. After a node's clock was ahead,
 /// its names stay ahead even when the clock is corrected.
-pub(crate) fn arrived_at(backup: &str, written_at: Option<Timestamp>) -> Option<Timestamp> {
+pub(crate) fn upload_time_if_name_is_ahead(
+    backup: &str,
+    written_at: Option<Timestamp>,
+) -> Option<Timestamp> {
     let is_ahead = |at: &Timestamp| {
-        let latest = at.checked_add(GRACE).unwrap_or(Timestamp::MAX);
-        *backup > *name_of(latest)
+        let latest = at.checked_add(MAX_CLOCK_LEAD).unwrap_or(Timestamp::MAX);
+        *backup > *format_backup_name(latest)
     };
     written_at.filter(is_ahead)
 }
@@ -26,19 +29,20 @@ pub(crate) fn arrived_at(backup: &str, written_at: Option<Timestamp>) -> Option<
 ///
 /// A directory on the node shares its wrong clock. But a node's backup names always increase, so no
 /// backup was taken after one with a later name, or in the future.
-pub(crate) fn when_made<'k>(
-    manifests: impl IntoIterator<Item = (&'k Key, Option<Timestamp>)>,
+pub(crate) fn estimate_creation_times<'k>(
+    manifests: impl IntoIterator<Item = (&'k OffsiteKey, Option<Timestamp>)>,
     now: Timestamp,
-) -> BTreeMap<&'k Key, String> {
-    let mut lineages: BTreeMap<&Holder, Vec<(&String, &Key, String)>> = BTreeMap::new();
+) -> BTreeMap<&'k OffsiteKey, String> {
+    let mut lineages: BTreeMap<&Lineage, Vec<(&String, &OffsiteKey, String)>> = BTreeMap::new();
     for (key, written_at) in manifests {
-        if let Kind::Manifest { backup, .. } = &key.kind {
-            let made = arrived_at(backup, written_at).map_or_else(|| backup.clone(), name_of);
+        if let OffsiteObjectKind::Manifest { backup, .. } = &key.kind {
+            let made = upload_time_if_name_is_ahead(backup, written_at)
+                .map_or_else(|| backup.clone(), format_backup_name);
             let of_lineage = lineages.entry(&key.holder).or_default();
             of_lineage.push((backup, key, made));
         }
     }
-    let now = name_of(now.checked_add(GRACE).unwrap_or(Timestamp::MAX));
+    let now = format_backup_name(now.checked_add(MAX_CLOCK_LEAD).unwrap_or(Timestamp::MAX));
     let mut all = BTreeMap::new();
     for mut of_lineage in lineages.into_values() {
         of_lineage.sort_unstable();
@@ -59,12 +63,12 @@ pub(crate) fn when_made<'k>(
 }
 
 /// Returns the latest trustworthy modification time. A clock jump is trusted after a week.
-pub(crate) fn latest_believed(mut times: Vec<Timestamp>) -> Option<Timestamp> {
+pub(crate) fn latest_trusted_time(mut times: Vec<Timestamp>) -> Option<Timestamp> {
     times.sort_unstable();
     let mut latest = *times.last()?;
     let mut later = latest;
     for at in times.into_iter().rev() {
-        if later.duration_since(at) > PAUSE {
+        if later.duration_since(at) > MAX_UPLOAD_GAP {
             if latest.duration_since(later) >= WEEK {
                 break;
             }
@@ -85,16 +89,16 @@ mod tests {
             let name = format!(
                 "h/manifest/0000000000000001/n-0000000000000001/20290102T150405Z/{name}-r7.age"
             );
-            Key::parse_short(&name).unwrap()
+            OffsiteKey::parse_relative(&name).unwrap()
         };
         let keys: Vec<_> = copies.iter().map(key).collect();
         let times = copies.iter().map(|(_, at)| at.parse().ok());
-        let made = when_made(keys.iter().zip(times), now.parse().unwrap());
+        let made = estimate_creation_times(keys.iter().zip(times), now.parse().unwrap());
         keys.iter().map(|key| made[key].clone()).collect()
     }
 
     #[test]
-    fn a_clock_that_was_wrong_for_a_while_changes_the_order_of_copies_in_no_store() {
+    fn wrong_clock_does_not_reorder_backups() {
         let right = ("2026-11-02_090000", "2026-11-02T09:01:00Z");
         // The clock was a year ahead, and the disk uses the same clock.
         let ahead = [
@@ -126,10 +130,10 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_has_jumped_is_believed_after_a_week() {
+    fn clock_jump_is_trusted_after_a_week() {
         let latest = |days: &[i64]| {
             let day = |day: &i64| Timestamp::UNIX_EPOCH + SignedDuration::from_hours(24 * day);
-            let latest = latest_believed(days.iter().map(day).collect())?;
+            let latest = latest_trusted_time(days.iter().map(day).collect())?;
             Some(latest.duration_since(Timestamp::UNIX_EPOCH).as_hours() / 24)
         };
         assert_eq!(latest(&[]), None);

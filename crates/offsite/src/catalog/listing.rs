@@ -1,49 +1,49 @@
 //! Groups off-site backups by cluster backup, with their restorability and previous cluster.
 
-use crate::catalog::cluster_backups::{end_of_life, of_clusters};
-use crate::catalog::restorability::{Condition, MOST_LINEAGES, conditions};
-use crate::download::backup::{Copy, manifest};
+use crate::catalog::cluster_backups::{final_backup_of_incarnation, group_by_cluster_backup};
+use crate::catalog::restorability::{MAX_LINEAGES, Restorability, check_restorability};
+use crate::download::backup::{OffsiteBackup, load_manifest};
 use crate::encryption::Identities;
-use crate::format::{Key, last_of_lost};
+use crate::format::{OffsiteKey, last_backups_of_lost_clusters};
 use crate::store::{Store, StoreError};
 use jiff::Timestamp;
-use policy::metadata::Record;
-use repository::directory::time_of_name;
+use policy::metadata::BackupMetadata;
+use repository::directory::parse_backup_time;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Off-site backups whose restorability has been checked.
-pub struct Listing {
-    copies: Vec<Copy>,
-    conditions: BTreeMap<Key, Condition>,
-    pub unchecked: Option<Unchecked>,
+pub struct CheckedBackups {
+    copies: Vec<OffsiteBackup>,
+    conditions: BTreeMap<OffsiteKey, Restorability>,
+    pub unchecked: Option<UncheckedReason>,
 }
 
 /// The reason why the restorability of some backups is unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Unchecked {
+pub enum UncheckedReason {
     /// There are too many lineages to check.
     TooMany,
     /// The credentials lack read access, or an older version uploaded the backups.
     Unknown,
 }
 
-impl Listing {
+impl CheckedBackups {
     /// Checks whether each of `copies` is restorable.
-    pub fn new(store: &dyn Store, mut copies: Vec<Copy>) -> Result<Self, StoreError> {
-        let found = conditions(store, &mut copies)?;
+    pub fn new(store: &dyn Store, mut copies: Vec<OffsiteBackup>) -> Result<Self, StoreError> {
+        let found = check_restorability(store, &mut copies)?;
         let lineages: BTreeSet<_> = copies.iter().map(|copy| &copy.key.holder).collect();
-        let unchecked = if lineages.len() > MOST_LINEAGES {
-            Some(Unchecked::TooMany)
+        let unchecked = if lineages.len() > MAX_LINEAGES {
+            Some(UncheckedReason::TooMany)
         } else {
             found
-                .contains(&Condition::Unknown)
-                .then_some(Unchecked::Unknown)
+                .contains(&Restorability::Unknown)
+                .then_some(UncheckedReason::Unknown)
         };
         let keys = copies.iter().map(|copy| copy.key.clone());
         let conditions: BTreeMap<_, _> = keys.zip(found).collect();
-        leave_out_healed(&mut copies, &conditions);
-        Ok(Listing {
+        drop_reuploaded(&mut copies, &conditions);
+        Ok(CheckedBackups {
             copies,
             conditions,
             unchecked,
@@ -57,16 +57,16 @@ impl Listing {
         store: &dyn Store,
         identities: Option<&Identities>,
     ) -> Vec<ClusterBackup> {
-        let Listing {
+        let CheckedBackups {
             copies, conditions, ..
         } = self;
-        let lost = last_of_lost(copies.iter().map(|copy| &copy.key));
-        let is_last = |copy: &&Copy| {
-            copy.key.is_last_of_former() || lost.get(&copy.key.holder) == Some(&&copy.key)
+        let lost = last_backups_of_lost_clusters(copies.iter().map(|copy| &copy.key));
+        let is_last = |copy: &&OffsiteBackup| {
+            copy.key.is_final_backup() || lost.get(&copy.key.holder) == Some(&&copy.key)
         };
         let last: Vec<_> = copies.iter().filter(is_last).cloned().collect();
-        let former = former(&last, store, identities);
-        of_clusters(copies)
+        let former = previous_clusters(&last, store, identities);
+        group_by_cluster_backup(copies)
             .into_iter()
             .filter_map(|backup| ClusterBackup::new(backup, &former, &conditions))
             .collect()
@@ -82,11 +82,11 @@ pub struct ClusterBackup {
     pub cluster: String,
     pub revision: i64,
     /// One backup per node, newest first.
-    pub copies: Vec<NodeBackup>,
+    pub copies: Vec<ListedNodeBackup>,
 }
 
 #[derive(Serialize)]
-pub struct NodeBackup {
+pub struct ListedNodeBackup {
     pub name: String,
     pub node: String,
     /// The upload time, if a wrong clock gave the backup a name in the future.
@@ -120,20 +120,20 @@ pub struct PreviousCluster {
 }
 
 /// Describes the previous clusters, each paired with its last off-site backup.
-fn former<'c>(
-    last: &'c [Copy],
+fn previous_clusters<'c>(
+    last: &'c [OffsiteBackup],
     store: &dyn Store,
     identities: Option<&Identities>,
-) -> Vec<(&'c Copy, PreviousCluster)> {
+) -> Vec<(&'c OffsiteBackup, PreviousCluster)> {
     let described = last.iter().filter_map(|copy| {
         let can_read = identities.is_some() || !copy.key.encrypted;
-        let read = can_read.then(|| manifest(store, &copy.key, identities, None).ok());
+        let read = can_read.then(|| load_manifest(store, &copy.key, identities, None).ok());
         let record = read
             .flatten()
-            .and_then(|read| Record::from_json(read.head.record.as_bytes()).ok());
+            .and_then(|read| BackupMetadata::from_json(read.head.record.as_bytes()).ok());
         let former = PreviousCluster {
             created_at: record.and_then(|record| record.cluster?.created_at),
-            ended_at: time_of_name(&copy.backup)?,
+            ended_at: parse_backup_time(&copy.backup)?,
         };
         Some((copy, former))
     });
@@ -142,13 +142,13 @@ fn former<'c>(
 
 impl ClusterBackup {
     fn new(
-        backup: Vec<Copy>,
-        former: &[(&Copy, PreviousCluster)],
-        conditions: &BTreeMap<Key, Condition>,
+        backup: Vec<OffsiteBackup>,
+        former: &[(&OffsiteBackup, PreviousCluster)],
+        conditions: &BTreeMap<OffsiteKey, Restorability>,
     ) -> Option<Self> {
         let last: Vec<_> = former.iter().map(|(copy, _)| *copy).collect();
-        let former_of = |copy: &Copy| {
-            let end = end_of_life(copy, &last)?;
+        let former_of = |copy: &OffsiteBackup| {
+            let end = final_backup_of_incarnation(copy, &last)?;
             let (_, former) = former.iter().find(|(copy, _)| *copy == end)?;
             Some(former.clone())
         };
@@ -162,15 +162,15 @@ impl ClusterBackup {
                 .map(|copy| {
                     let condition = conditions.get(&copy.key).copied();
                     let (whole, problem, read_at) = match condition {
-                        Some(Condition::Whole { read_at }) => (Some(true), None, read_at),
-                        Some(Condition::Lost(loss)) => (
+                        Some(Restorability::Whole { read_at }) => (Some(true), None, read_at),
+                        Some(Restorability::Lost(loss)) => (
                             Some(false),
                             Some(format!("part of the backup {loss}")),
                             None,
                         ),
-                        Some(Condition::Unknown) | None => (None, None, None),
+                        Some(Restorability::Unknown) | None => (None, None, None),
                     };
-                    NodeBackup {
+                    ListedNodeBackup {
                         former_cluster: former_of(&copy),
                         arrived_at: copy.arrived_at,
                         name: copy.backup,
@@ -189,16 +189,20 @@ impl ClusterBackup {
 }
 
 /// Drops lost backups that were uploaded again, so that each is listed once.
-fn leave_out_healed(copies: &mut Vec<Copy>, conditions: &BTreeMap<Key, Condition>) {
-    let id = |copy: &Copy| {
+fn drop_reuploaded(
+    copies: &mut Vec<OffsiteBackup>,
+    conditions: &BTreeMap<OffsiteKey, Restorability>,
+) {
+    let id = |copy: &OffsiteBackup| {
         let holder = &copy.key.holder;
         let name = (copy.backup.clone(), copy.revision);
         (holder.cluster, holder.node.clone(), name)
     };
-    let condition = |copy: &Copy| conditions.get(&copy.key);
-    let is_whole = |copy: &&Copy| matches!(condition(copy), Some(Condition::Whole { .. }));
+    let condition = |copy: &OffsiteBackup| conditions.get(&copy.key);
+    let is_whole =
+        |copy: &&OffsiteBackup| matches!(condition(copy), Some(Restorability::Whole { .. }));
     let whole: BTreeSet<_> = copies.iter().filter(is_whole).map(id).collect();
     copies.retain(|copy| {
-        !matches!(condition(copy), Some(Condition::Lost(_))) || !whole.contains(&id(copy))
+        !matches!(condition(copy), Some(Restorability::Lost(_))) || !whole.contains(&id(copy))
     });
 }

@@ -1,9 +1,9 @@
 //! Determines whether backups are restorable by comparing their pack references with a listing.
 
-use crate::download::backup::{Copy, MAX_MANIFEST_BYTES};
-use crate::format::Loss;
-use crate::format::{Beside, Holder, Key, Needs, ROOT, sum_of};
-use crate::remote_packs::Stored;
+use crate::download::backup::{MAX_MANIFEST_BYTES, OffsiteBackup};
+use crate::format::ObjectLoss;
+use crate::format::{CompanionObject, Lineage, OffsiteKey, PackReferences, ROOT, short_sha256};
+use crate::remote_packs::PackListing;
 use crate::store::{Store, StoreError};
 use jiff::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,41 +13,45 @@ const MAX_NEEDS_BYTES: u64 = 8 << 20;
 /// The limit after decompression.
 const MAX_JSON_BYTES: u64 = 64 << 20;
 /// Each lineage costs several requests. Beyond this, the user must select a node or a cluster.
-pub const MOST_LINEAGES: usize = 100;
+pub const MAX_LINEAGES: usize = 100;
 
 /// What is known about a backup without the private key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Condition {
+pub enum Restorability {
     /// All required objects are present.
     Whole {
         /// When its least recently checked pack was scrubbed or uploaded. `None` if the node has
         /// never scrubbed.
         read_at: Option<Timestamp>,
     },
-    Lost(Loss),
+    Lost(ObjectLoss),
     /// An older version uploaded the backup, or the credentials cannot read.
     Unknown,
 }
 
 /// Returns the condition of each backup, in order. Also fills in `member` and `cluster` where the
 /// store records them.
-pub fn conditions(store: &dyn Store, copies: &mut [Copy]) -> Result<Vec<Condition>, StoreError> {
-    let mut lineages: BTreeMap<(&Holder, Option<Timestamp>), Vec<&Copy>> = BTreeMap::new();
+pub fn check_restorability(
+    store: &dyn Store,
+    copies: &mut [OffsiteBackup],
+) -> Result<Vec<Restorability>, StoreError> {
+    let mut lineages: BTreeMap<(&Lineage, Option<Timestamp>), Vec<&OffsiteBackup>> =
+        BTreeMap::new();
     for copy in copies.iter() {
         // The final backup of a previous cluster is uploaded without state, so its pack references
         // cover only itself.
-        let alone = copy.key.is_last_of_former().then_some(copy.key.expires);
+        let alone = copy.key.is_final_backup().then_some(copy.key.expires);
         lineages
             .entry((&copy.key.holder, alone))
             .or_default()
             .push(copy);
     }
-    if lineages.len() > MOST_LINEAGES {
-        return Ok(vec![Condition::Unknown; copies.len()]);
+    if lineages.len() > MAX_LINEAGES {
+        return Ok(vec![Restorability::Unknown; copies.len()]);
     }
     let (mut known, mut origins) = (BTreeMap::new(), BTreeMap::new());
     for ((holder, _), copies) in lineages {
-        let Some(needs) = needs(store, &copies) else {
+        let Some(needs) = load_lineage_references(store, &copies) else {
             continue;
         };
         origins.insert(
@@ -55,16 +59,16 @@ pub fn conditions(store: &dyn Store, copies: &mut [Copy]) -> Result<Vec<Conditio
             (needs.member.clone(), needs.cluster.clone()),
         );
         let first = copies.iter().map(|copy| copy.key.expires).min();
-        let stored = Stored::packs(store, holder, first.unwrap_or_default())?;
-        let readable = readable_again(store, &needs, &stored);
+        let stored = PackListing::load(store, holder, first.unwrap_or_default())?;
+        let readable = recheck_lost_packs(store, &needs, &stored);
         for copy in copies {
-            let manifest = copy.key.short();
-            let is_marked = copy.is_marked && !is_whole_again(store, &needs, &manifest);
-            if is_marked || needs.is_damaged(&manifest, copy.bytes) {
-                known.insert(&copy.key, Condition::Lost(Loss::Damaged));
+            let manifest = copy.key.relative_name();
+            let is_marked = copy.is_marked && !is_manifest_intact(store, &needs, &manifest);
+            if is_marked || needs.is_manifest_corrupt(&manifest, copy.bytes) {
+                known.insert(&copy.key, Restorability::Lost(ObjectLoss::Damaged));
                 continue;
             }
-            let found = needs.of(&manifest);
+            let found = needs.packs_for(&manifest);
             let found = found.map(|packs| {
                 let lost = packs.iter();
                 let lost = lost.filter_map(|pack| {
@@ -78,22 +82,22 @@ pub fn conditions(store: &dyn Store, copies: &mut [Copy]) -> Result<Vec<Conditio
                 });
                 let seen = packs.iter().filter_map(|pack| pack.seen_at).min();
                 match lost.min() {
-                    Some(loss) => Condition::Lost(loss),
-                    None => Condition::Whole {
+                    Some(loss) => Restorability::Lost(loss),
+                    None => Restorability::Whole {
                         read_at: needs.read_at.and(seen),
                     },
                 }
             });
-            known.insert(&copy.key, found.unwrap_or(Condition::Unknown));
+            known.insert(&copy.key, found.unwrap_or(Restorability::Unknown));
         }
     }
-    let of = |copy: &Copy| match Needs::is_cut_off(copy.bytes) {
-        true => Some(Condition::Lost(Loss::Damaged)),
+    let of = |copy: &OffsiteBackup| match PackReferences::is_truncated(copy.bytes) {
+        true => Some(Restorability::Lost(ObjectLoss::Damaged)),
         false => known.get(&copy.key).copied(),
     };
     let all = copies.iter();
     let found = all
-        .map(|copy| of(copy).unwrap_or(Condition::Unknown))
+        .map(|copy| of(copy).unwrap_or(Restorability::Unknown))
         .collect();
     for copy in copies {
         if let Some((member, cluster)) = origins.get(&copy.key.holder) {
@@ -105,21 +109,25 @@ pub fn conditions(store: &dyn Store, copies: &mut [Copy]) -> Result<Vec<Conditio
 }
 
 /// Returns whether a manifest that is marked as corrupt matches what its node uploaded.
-fn is_whole_again(store: &dyn Store, needs: &Needs, manifest: &str) -> bool {
-    let mut sums = needs.sums(manifest).into_iter();
+fn is_manifest_intact(store: &dyn Store, needs: &PackReferences, manifest: &str) -> bool {
+    let mut sums = needs.checksums(manifest).into_iter();
     sums.find(|(key, _)| key == manifest)
         .is_some_and(|(_, sum)| {
             let object = store.get(
                 &format!("{ROOT}/{manifest}"),
                 sum.bytes.min(MAX_MANIFEST_BYTES),
             );
-            object.is_ok_and(|object| sum_of(&object) == sum.sha256)
+            object.is_ok_and(|object| short_sha256(&object) == sum.sha256)
         })
 }
 
 /// Returns the packs that were reported lost but are readable again, after a transient fault or a
 /// restore from archive storage. A lost node cannot recheck them itself.
-fn readable_again<'n>(store: &dyn Store, needs: &'n Needs, stored: &Stored) -> BTreeSet<&'n str> {
+fn recheck_lost_packs<'n>(
+    store: &dyn Store,
+    needs: &'n PackReferences,
+    stored: &PackListing,
+) -> BTreeSet<&'n str> {
     /// Each pack is several MiB.
     const TRIES: usize = 5;
     let lost = needs.packs.iter().filter(|pack| {
@@ -129,20 +137,23 @@ fn readable_again<'n>(store: &dyn Store, needs: &'n Needs, stored: &Stored) -> B
     let read = lost.take(TRIES).filter(|pack| {
         let name = format!("{ROOT}/{}", pack.key);
         let object = store.get(&name, pack.bytes);
-        object.is_ok_and(|object| pack.sha256.as_ref() == Some(&sum_of(&object)))
+        object.is_ok_and(|object| pack.sha256.as_ref() == Some(&short_sha256(&object)))
     });
     read.map(|pack| pack.key.as_str()).collect()
 }
 
 /// Reads the pack references of a lineage from its newest backup that has them. Returns `None` if
 /// they are unreadable, for example without read permission.
-pub(crate) fn needs(store: &dyn Store, copies: &[&Copy]) -> Option<Needs> {
+pub(crate) fn load_lineage_references(
+    store: &dyn Store,
+    copies: &[&OffsiteBackup],
+) -> Option<PackReferences> {
     /// The newest backups may come from an older version, which writes no pack references.
     const TRIES: usize = 3;
     let mut newest: Vec<_> = copies.iter().collect();
     newest.sort_by_key(|copy| std::cmp::Reverse(&copy.backup));
     for copy in newest.into_iter().take(TRIES) {
-        match needs_beside(store, &copy.key) {
+        match load_pack_references(store, &copy.key) {
             Ok(needs) => return needs,
             Err(StoreError::Missing { .. }) => {}
             Err(_) => return None,
@@ -152,15 +163,18 @@ pub(crate) fn needs(store: &dyn Store, copies: &[&Copy]) -> Option<Needs> {
 }
 
 /// Reads the pack references stored next to a manifest. Returns `None` if they are invalid.
-pub(crate) fn needs_beside(store: &dyn Store, manifest: &Key) -> Result<Option<Needs>, StoreError> {
-    let name = Beside::Needs.name(&manifest.to_string());
+pub(crate) fn load_pack_references(
+    store: &dyn Store,
+    manifest: &OffsiteKey,
+) -> Result<Option<PackReferences>, StoreError> {
+    let name = CompanionObject::Needs.name(&manifest.to_string());
     let packed = store.get(&name, MAX_NEEDS_BYTES)?;
-    Ok(unpacked(&packed).and_then(|json| Needs::read(&json)))
+    Ok(decompress(&packed).and_then(|json| PackReferences::from_json(&json)))
 }
 
-fn unpacked(packed: &[u8]) -> Option<Vec<u8>> {
+fn decompress(packed: &[u8]) -> Option<Vec<u8>> {
     let mut json = Vec::new();
-    let content = crate::encryption::open(packed, false, None).ok()?;
+    let content = crate::encryption::decode_object(packed, false, None).ok()?;
     content.take(MAX_JSON_BYTES).read_to_end(&mut json).ok()?;
     Some(json)
 }

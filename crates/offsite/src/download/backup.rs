@@ -1,26 +1,28 @@
 //! Lists off-site backups and downloads them. A download is verified before it is renamed to an
 //! ordinary backup directory.
 
-use crate::catalog::creation_times::{arrived_at, when_made};
-use crate::catalog::filter::Whose;
+use crate::catalog::creation_times::{estimate_creation_times, upload_time_if_name_is_ahead};
+use crate::catalog::filter::OffsiteFilter;
 use crate::download::error::FetchError;
-use crate::download::incoming_file::{Incoming, write_error};
-use crate::download::packs::{get, read_packs};
-use crate::encryption::{Identities, OpenError, open};
-use crate::format::Loss;
-use crate::format::{Beside, Key, Kind, Manifest, Pack, ROOT, from_hex};
-use crate::remote_packs::{Stored, mark_damaged};
+use crate::download::incoming_file::{IncomingFile, write_error};
+use crate::download::packs::{get_object, read_packs};
+use crate::encryption::{Identities, OffsiteDecodeError, decode_object};
+use crate::format::ObjectLoss;
+use crate::format::{
+    CompanionObject, Manifest, ManifestPack, OffsiteKey, OffsiteObjectKind, ROOT, from_hex,
+};
+use crate::remote_packs::{PackListing, mark_corrupt};
 use crate::store::{Store, StoreError};
-use crate::upload_state::HashKey;
+use crate::upload_state::UnitHashKey;
 use disk::durable_file;
-use disk::progress::Monitor;
+use disk::progress::ProgressMonitor;
 use jiff::Timestamp;
-use policy::metadata::Record;
+use policy::metadata::BackupMetadata;
 use repository::directory::block_hashes;
-use repository::directory::{Repository, name_of};
+use repository::directory::{Repository, format_backup_name};
 use repository::logbook::file;
-use repository::transfer::{Arrived, chosen};
-use repository::verify::report::Report;
+use repository::transfer::{IncomingBackup, select_backup};
+use repository::verify::report::VerifyReport;
 use ring::digest::{SHA256, digest};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
@@ -32,8 +34,8 @@ pub(crate) const MAX_MANIFEST_BYTES: u64 = 32 << 20;
 
 /// An off-site backup, as described by a listing.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Copy {
-    pub key: Key,
+pub struct OffsiteBackup {
+    pub key: OffsiteKey,
     /// The name of the backup.
     pub backup: String,
     pub revision: i64,
@@ -51,41 +53,48 @@ pub struct Copy {
     pub cluster: Option<String>,
 }
 
-pub struct Listed {
+pub struct OffsiteListing {
     /// Newest first.
-    pub copies: Vec<Copy>,
+    pub copies: Vec<OffsiteBackup>,
     /// Manifests that are absent although their pack references exist.
-    pub missing: BTreeSet<Key>,
+    pub missing: BTreeSet<OffsiteKey>,
 }
 
 /// Lists the backups in a store, newest first.
-pub fn copies(store: &dyn Store, whose: &Whose<'_>) -> Result<Vec<Copy>, StoreError> {
-    Ok(listed(store, whose)?.copies)
+pub fn list_backups(
+    store: &dyn Store,
+    whose: &OffsiteFilter<'_>,
+) -> Result<Vec<OffsiteBackup>, StoreError> {
+    Ok(list_backups_and_missing(store, whose)?.copies)
 }
 
 /// Lists the backups in a store, and the manifests that are missing.
-pub fn listed(store: &dyn Store, whose: &Whose<'_>) -> Result<Listed, StoreError> {
+pub fn list_backups_and_missing(
+    store: &dyn Store,
+    whose: &OffsiteFilter<'_>,
+) -> Result<OffsiteListing, StoreError> {
     let mut found = Vec::new();
     let mut missing = BTreeSet::new();
     let mut marked = BTreeSet::new();
     for dir in whose.manifest_dirs(store)? {
         for object in store.list(&dir)? {
-            marked.extend(Beside::Damaged.object(&object.name));
-            missing.extend(Beside::Needs.object(&object.name));
-            if let Ok(key) = object.name.parse::<Key>() {
+            marked.extend(CompanionObject::Damaged.parse_subject(&object.name));
+            missing.extend(CompanionObject::Needs.parse_subject(&object.name));
+            if let Ok(key) = object.name.parse::<OffsiteKey>() {
                 found.push((key, object));
             }
         }
     }
     let written = found.iter().map(|(key, object)| (key, object.written_at));
-    let made = when_made(written, Timestamp::now());
+    let made = estimate_creation_times(written, Timestamp::now());
     let copies = found.iter().filter_map(|(key, object)| {
-        let Kind::Manifest { backup, revision } = key.kind.clone() else {
+        let OffsiteObjectKind::Manifest { backup, revision } = key.kind.clone() else {
             return None;
         };
         let made = made.get(key)?.clone();
-        Some(Copy {
-            arrived_at: arrived_at(&backup, object.written_at).filter(|at| name_of(*at) == made),
+        Some(OffsiteBackup {
+            arrived_at: upload_time_if_name_is_ahead(&backup, object.written_at)
+                .filter(|at| format_backup_name(*at) == made),
             made,
             bytes: object.bytes,
             member: None,
@@ -101,13 +110,13 @@ pub fn listed(store: &dyn Store, whose: &Whose<'_>) -> Result<Listed, StoreError
     for copy in &copies {
         missing.remove(&copy.key);
     }
-    Ok(Listed { copies, missing })
+    Ok(OffsiteListing { copies, missing })
 }
 
 /// Downloads, decrypts and authenticates a manifest. Marks it if it is corrupt.
-pub fn manifest(
+pub fn load_manifest(
     store: &dyn Store,
-    key: &Key,
+    key: &OffsiteKey,
     identities: Option<&Identities>,
     signer: Option<&str>,
 ) -> Result<Manifest, FetchError> {
@@ -115,7 +124,7 @@ pub fn manifest(
         // Retry once, in case the object was corrupted in transit.
         Err(
             FetchError::Open {
-                source: OpenError::Damaged(_),
+                source: OffsiteDecodeError::Damaged(_),
                 ..
             }
             | FetchError::Manifest { .. },
@@ -124,10 +133,10 @@ pub fn manifest(
     };
     if let Err(FetchError::Open {
         name,
-        source: OpenError::Damaged(_),
+        source: OffsiteDecodeError::Damaged(_),
     }) = &manifest
     {
-        mark_damaged(store, name);
+        mark_corrupt(store, name);
     }
     let manifest = manifest?;
     match signer.filter(|signer| !signer.eq_ignore_ascii_case(&manifest.head.signer)) {
@@ -142,61 +151,61 @@ pub fn manifest(
 
 /// Like `manifest`, but also tries to delete a false corruption marker. After a disaster, no node
 /// is left to do that.
-pub(crate) fn manifest_of(
+pub(crate) fn load_manifest_and_unmark(
     store: &dyn Store,
-    copy: &Copy,
+    copy: &OffsiteBackup,
     identities: Option<&Identities>,
     signer: Option<&str>,
 ) -> Result<Manifest, FetchError> {
-    let manifest = manifest(store, &copy.key, identities, signer)?;
+    let manifest = load_manifest(store, &copy.key, identities, signer)?;
     if copy.is_marked {
-        let _ = store.remove(&Beside::Damaged.name(&copy.key.to_string()));
+        let _ = store.remove(&CompanionObject::Damaged.name(&copy.key.to_string()));
     }
     Ok(manifest)
 }
 
 fn read_manifest(
     store: &dyn Store,
-    key: &Key,
+    key: &OffsiteKey,
     identities: Option<&Identities>,
 ) -> Result<Manifest, FetchError> {
     let name = key.to_string();
-    let object = get(store, &name, MAX_MANIFEST_BYTES)?;
+    let object = get_object(store, &name, MAX_MANIFEST_BYTES)?;
     let open_error = |source| FetchError::Open {
         name: name.clone(),
         source,
     };
-    let content = open(&object, key.encrypted, identities).map_err(open_error)?;
+    let content = decode_object(&object, key.encrypted, identities).map_err(open_error)?;
     let mut bytes = Vec::new();
     let read = content.take(MAX_MANIFEST_BYTES).read_to_end(&mut bytes);
-    read.map_err(|error| open_error(OpenError::Damaged(error.to_string())))?;
-    Manifest::read(&bytes, key).map_err(|source| FetchError::Manifest { name, source })
+    read.map_err(|error| open_error(OffsiteDecodeError::Damaged(error.to_string())))?;
+    Manifest::decode(&bytes, key).map_err(|source| FetchError::Manifest { name, source })
 }
 
 /// Downloads a backup into a new directory below `dir` and verifies it. `seen_revision` is stored
 /// in its metadata. Leaves nothing behind on failure.
 pub fn fetch(
     store: &dyn Store,
-    copy: &Copy,
+    copy: &OffsiteBackup,
     identities: Option<&Identities>,
     signer: Option<&str>,
     dir: &Path,
     seen_revision: Option<i64>,
-    monitor: &dyn Monitor,
-) -> Result<(PathBuf, Report), FetchError> {
-    let manifest = manifest_of(store, copy, identities, signer)?;
+    monitor: &dyn ProgressMonitor,
+) -> Result<(PathBuf, VerifyReport), FetchError> {
+    let manifest = load_manifest_and_unmark(store, copy, identities, signer)?;
     let head = &manifest.head;
     let name = copy.key.to_string();
-    let record = Record::from_json(head.record.as_bytes());
+    let record = BackupMetadata::from_json(head.record.as_bytes());
     let record = record.map_err(|source| FetchError::Record {
         name: name.clone(),
         source,
     })?;
-    if let Some(place) = brought_before(dir, &copy.backup, &record) {
+    if let Some(place) = find_earlier_download(dir, &copy.backup, &record) {
         return Err(FetchError::Brought { place });
     }
     check_packs(store, copy, &head.packs)?;
-    let mut arrived = Arrived::begin(dir, &copy.backup, record)?;
+    let mut arrived = IncomingBackup::begin(dir, &copy.backup, record)?;
     let mut files = Vec::new();
     for file in &head.files {
         if !arrived.record.sha256.contains_key(&file.name) || file.name == block_hashes::FILE {
@@ -206,9 +215,9 @@ pub fn fetch(
             });
         }
         let path = arrived.path(&file.name)?;
-        files.push(Incoming::create(path, file.bytes)?);
+        files.push(IncomingFile::create(path, file.bytes)?);
     }
-    let hash_key = HashKey(from_hex(&head.hash_key).unwrap_or([0; 32]));
+    let hash_key = UnitHashKey(from_hex(&head.hash_key).unwrap_or([0; 32]));
     let take = |file: usize, unit: u64, bytes: &[u8]| match files.get(file) {
         Some(file) => file.write(unit, bytes),
         None => Ok(()),
@@ -256,17 +265,21 @@ pub fn fetch(
         let path = arrived.path(block_hashes::FILE)?.with_file_name(file::FILE);
         durable_file::write(&path, head.logbook.as_bytes()).map_err(write_error(&path))?;
     }
-    arrived.write_record()?;
-    Ok(arrived.prove(monitor)?)
+    arrived.write_metadata()?;
+    Ok(arrived.verify_and_publish(monitor)?)
 }
 
 /// Checks that all packs exist, to avoid downloading gigabytes in vain.
-fn check_packs(store: &dyn Store, copy: &Copy, packs: &[Pack]) -> Result<(), FetchError> {
-    let stored = Stored::packs(store, &copy.key.holder, copy.key.expires)?;
+fn check_packs(
+    store: &dyn Store,
+    copy: &OffsiteBackup,
+    packs: &[ManifestPack],
+) -> Result<(), FetchError> {
+    let stored = PackListing::load(store, &copy.key.holder, copy.key.expires)?;
     for pack in packs {
         let name = format!("{ROOT}/{}", pack.key);
         match stored.loss(&pack.key, pack.bytes) {
-            Some(loss @ Loss::Missing) => {
+            Some(loss @ ObjectLoss::Missing) => {
                 return Err(FetchError::Lost {
                     name: copy.key.to_string(),
                     pack: name,
@@ -274,9 +287,9 @@ fn check_packs(store: &dyn Store, copy: &Copy, packs: &[Pack]) -> Result<(), Fet
                 });
             }
             // The listing does not show a temporary restore from archive storage.
-            Some(Loss::Archived) => drop(store.get_part(&name, 0, 1)?),
+            Some(ObjectLoss::Archived) => drop(store.get_range(&name, 0, 1)?),
             // Any writer can create a marker, so the pack's hash decides.
-            Some(Loss::Damaged) | None => {}
+            Some(ObjectLoss::Damaged) | None => {}
         }
     }
     Ok(())
@@ -284,8 +297,8 @@ fn check_packs(store: &dyn Store, copy: &Copy, packs: &[Pack]) -> Result<(), Fet
 
 /// Returns the path of an earlier download of this backup. The name alone is not enough, because
 /// two nodes can use the same one.
-fn brought_before(dir: &Path, name: &str, record: &Record) -> Option<PathBuf> {
-    let there = chosen(&Repository::open(dir).ok()?, Some(name)).ok()?;
+fn find_earlier_download(dir: &Path, name: &str, record: &BackupMetadata) -> Option<PathBuf> {
+    let there = select_backup(&Repository::open(dir).ok()?, Some(name)).ok()?;
     let is_same = there.record.node == record.node && there.record.snapshot == record.snapshot;
     is_same.then(|| dir.join(name))
 }

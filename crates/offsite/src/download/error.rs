@@ -1,10 +1,10 @@
 //! Defines the errors of a download.
 
-use crate::encryption::OpenError;
-use crate::format::Loss;
+use crate::encryption::OffsiteDecodeError;
 use crate::format::ManifestError;
+use crate::format::ObjectLoss;
 use crate::store::StoreError;
-use policy::metadata::RecordError;
+use policy::metadata::MetadataError;
 use repository::transfer::TransferError;
 use std::io;
 use std::path::PathBuf;
@@ -17,11 +17,14 @@ pub enum FetchError {
     #[error("{0}. The destination itself is reachable; try another backup")]
     Unreadable(StoreError),
     #[error("cannot read {name}: {source}")]
-    Open { name: String, source: OpenError },
+    Open {
+        name: String,
+        source: OffsiteDecodeError,
+    },
     #[error("cannot use {name}: {source}")]
     Manifest { name: String, source: ManifestError },
     #[error("invalid backup metadata in {name}: {source}")]
-    Record { name: String, source: RecordError },
+    Record { name: String, source: MetadataError },
     #[error(
         "unexpected signing key for {name}: expected {expected}, found {found}. The backup may \
          belong to another node or be forged. Check the --signer value, or select the correct \
@@ -41,9 +44,9 @@ pub enum FetchError {
     Lost {
         name: String,
         pack: String,
-        loss: Loss,
+        loss: ObjectLoss,
     },
-    #[error("{name} is corrupt: expected SHA-256 {expected}, found {found}. Use another backup. {}", heals(*.is_marked))]
+    #[error("{name} is corrupt: expected SHA-256 {expected}, found {found}. Use another backup. {}", repair_hint(*.is_marked))]
     Pack {
         name: String,
         found: String,
@@ -75,7 +78,7 @@ pub enum FetchError {
     Stopped,
 }
 
-fn heals(is_marked: bool) -> &'static str {
+fn repair_hint(is_marked: bool) -> &'static str {
     match is_marked {
         true => "The node will resend the affected data with its next upload",
         false => {
@@ -89,10 +92,11 @@ impl FetchError {
     /// Returns whether a part of this backup is missing or corrupt in the store.
     #[must_use]
     pub fn is_lost(&self) -> bool {
-        let is_damaged = |source: &OpenError| matches!(source, OpenError::Damaged(_));
+        let is_damaged =
+            |source: &OffsiteDecodeError| matches!(source, OffsiteDecodeError::Damaged(_));
         match self {
             FetchError::Open { source, .. } => is_damaged(source),
-            error => error.is_of_this_copy(),
+            error => error.is_backup_specific(),
         }
     }
 
@@ -102,12 +106,12 @@ impl FetchError {
             FetchError::Open { source, .. } => source,
             _ => return false,
         };
-        matches!(source, OpenError::OtherKey)
+        matches!(source, OffsiteDecodeError::OtherKey)
     }
 
     /// Returns whether the error is specific to this upload, so that another one may be restorable.
     #[must_use]
-    pub fn is_of_this_copy(&self) -> bool {
+    pub fn is_backup_specific(&self) -> bool {
         matches!(
             self,
             FetchError::Lost { .. }

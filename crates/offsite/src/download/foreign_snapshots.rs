@@ -1,8 +1,8 @@
 //! Downloads snapshots written by other tools, such as k3s, RKE2, Gardener or `etcdctl`.
 
-use crate::store::{StoreError, StoreSettings, StoreUrl, UrlError};
+use crate::store::{DestinationError, StoreError, StoreSettings, StoreUrl};
 use disk::durable_file;
-use disk::progress::Monitor;
+use disk::progress::ProgressMonitor;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -11,9 +11,9 @@ const PART_BYTES: u64 = 8 << 20;
 
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub enum ForeignError {
+pub enum ForeignSnapshotError {
     #[error(transparent)]
-    Url(#[from] UrlError),
+    Url(#[from] DestinationError),
     #[error(transparent)]
     Store(#[from] StoreError),
     #[error("cannot write {path}: {source}")]
@@ -28,8 +28,8 @@ pub fn fetch(
     place: &StoreUrl,
     settings: &StoreSettings,
     to: &Path,
-    monitor: &dyn Monitor,
-) -> Result<Option<PathBuf>, ForeignError> {
+    monitor: &dyn ProgressMonitor,
+) -> Result<Option<PathBuf>, ForeignSnapshotError> {
     let url = place.to_string();
     let Some((parent, name)) = url.rsplit_once('/') else {
         return Ok(None);
@@ -48,7 +48,7 @@ pub fn fetch(
         return Ok(None);
     };
     let path = to.join(name);
-    let write_error = |source| ForeignError::Write {
+    let write_error = |source| ForeignSnapshotError::Write {
         path: path.clone(),
         source,
     };
@@ -56,11 +56,11 @@ pub fn fetch(
     monitor.step("downloading", bytes);
     let mut done = 0;
     while done < bytes {
-        let part = store.get_part(name, done, PART_BYTES.min(bytes - done))?;
+        let part = store.get_range(name, done, PART_BYTES.min(bytes - done))?;
         durable_file::append(&mut file, &part).map_err(write_error)?;
         done += part.len() as u64;
         if part.is_empty() || monitor.advance(part.len() as u64).is_break() {
-            return Err(ForeignError::Stopped);
+            return Err(ForeignSnapshotError::Stopped);
         }
     }
     Ok(Some(path))

@@ -1,9 +1,9 @@
 //! Writes a file whose pieces arrive in any order, and concurrently hashes it from the start.
 
 use crate::download::error::FetchError;
-use crate::download::packs::Arriving;
+use crate::download::packs::PackProgress;
 use crate::format::{Extent, UNIT_BYTES};
-use crate::upload_state::{HashKey, UNUSED};
+use crate::upload_state::{UNUSED, UnitHashKey};
 use disk::durable_file;
 use etcd_file::snapshot_file::Trailer;
 use repository::directory::block_hashes;
@@ -17,13 +17,13 @@ use std::sync::mpsc::{self, Receiver, Sender};
 use text::hex::hex;
 
 /// Frequent syncs keep the disk responsive for other processes.
-const SYNCED_EVERY_BYTES: u64 = 8 << 20;
+const SYNC_INTERVAL_BYTES: u64 = 8 << 20;
 /// How many units are hashed at once.
 const PIECE_UNITS: u64 = 16;
 /// One piece is read while others are hashed.
-const PIECES_AT_ONCE: usize = 8;
+const MAX_PIECES_IN_FLIGHT: usize = 8;
 
-pub(crate) struct Incoming {
+pub(crate) struct IncomingFile {
     path: PathBuf,
     file: File,
     bytes: u64,
@@ -31,7 +31,7 @@ pub(crate) struct Incoming {
 }
 
 /// The hashes of a complete file.
-pub(crate) struct Done {
+pub(crate) struct DownloadedFileHashes {
     /// The hash that the manifest records.
     pub(crate) hash: String,
     pub(crate) sha256: String,
@@ -39,15 +39,15 @@ pub(crate) struct Done {
     pub(crate) blocks: Option<Vec<u8>>,
 }
 
-impl Incoming {
+impl IncomingFile {
     /// Creates the file and reserves its space, so that a full disk is noticed before downloading.
     pub(crate) fn create(path: PathBuf, bytes: u64) -> Result<Self, FetchError> {
         let created = durable_file::create(&path).and_then(|created| {
-            durable_file::reserve(&created, bytes)?;
+            durable_file::preallocate(&created, bytes)?;
             durable_file::set_len(&created, bytes)?;
             Ok(created)
         });
-        Ok(Incoming {
+        Ok(IncomingFile {
             file: created.map_err(write_error(&path))?,
             path,
             bytes,
@@ -62,7 +62,7 @@ impl Incoming {
         let failed = write_error(&self.path);
         durable_file::write_at(&self.file, bytes, start).map_err(&failed)?;
         let unsynced_bytes = self.unsynced_bytes.fetch_add(length, Ordering::Relaxed) + length;
-        if unsynced_bytes >= SYNCED_EVERY_BYTES {
+        if unsynced_bytes >= SYNC_INTERVAL_BYTES {
             self.unsynced_bytes.store(0, Ordering::Relaxed);
             durable_file::sync_data(&self.file).map_err(&failed)?;
         }
@@ -73,13 +73,13 @@ impl Incoming {
     /// Verification later compares the data on disk with these hashes.
     pub(crate) fn finish(
         &self,
-        hash_key: HashKey,
+        hash_key: UnitHashKey,
         extents: &[Extent],
         is_snapshot: bool,
-        arriving: &mut Arriving<'_>,
-    ) -> Result<Done, FetchError> {
+        arriving: &mut PackProgress<'_>,
+    ) -> Result<DownloadedFileHashes, FetchError> {
         let failed = write_error(&self.path);
-        let data_bytes = match Trailer::of(self.bytes) {
+        let data_bytes = match Trailer::from_file_size(self.bytes) {
             Trailer::Present { data_bytes } if is_snapshot => data_bytes,
             _ => self.bytes,
         };
@@ -88,11 +88,12 @@ impl Incoming {
         let mut others = std::thread::scope(|scope| {
             let (hashed, to_hash) = mpsc::channel();
             let (emptied, buffers) = mpsc::channel();
-            for _ in 0..PIECES_AT_ONCE {
+            for _ in 0..MAX_PIECES_IN_FLIGHT {
                 // Cannot fail: the receiver is in scope.
                 let _ = emptied.send(vec![0; PIECE_UNITS as usize * UNIT_BYTES]);
             }
-            let others = scope.spawn(move || Others::of(hash_key, &to_hash, &emptied));
+            let others =
+                scope.spawn(move || SecondaryHashers::hash_pieces(hash_key, &to_hash, &emptied));
             for piece in pieces(extents, data_bytes.div_ceil(UNIT_BYTES as u64)) {
                 if let Some(pack) = piece.pack {
                     arriving.wait_for(pack as usize)?;
@@ -106,9 +107,9 @@ impl Incoming {
                     .map_err(&failed)?;
                 sha256.update(&buffer);
                 let is_stored = piece.pack.is_some();
-                let sent = hashed.send(Hashed { buffer, is_stored });
+                let sent = hashed.send(HashedPiece { buffer, is_stored });
                 sent.map_err(|_| FetchError::Stopped)?;
-                arriving.go_on(0)?;
+                arriving.report_progress(0)?;
             }
             drop(hashed);
             others.join().map_err(|_| FetchError::Stopped)
@@ -121,7 +122,7 @@ impl Incoming {
             others.units.update(&UNUSED);
         }
         durable_file::sync(&self.file).map_err(&failed)?;
-        Ok(Done {
+        Ok(DownloadedFileHashes {
             hash: others.units.finalize().to_hex().to_string(),
             sha256: hex(sha256.finish().as_ref()),
             blocks: is_snapshot.then(|| others.blocks.finish()),
@@ -130,25 +131,29 @@ impl Incoming {
 }
 
 /// A piece that SHA-256 has already processed.
-struct Hashed {
+struct HashedPiece {
     buffer: Vec<u8>,
     is_stored: bool,
 }
 
 /// The hashers other than SHA-256.
-struct Others {
+struct SecondaryHashers {
     units: blake3::Hasher,
-    blocks: block_hashes::Hasher,
+    blocks: block_hashes::BlockHasher,
 }
 
-impl Others {
+impl SecondaryHashers {
     /// Hashes all received pieces, and sends their buffers back for reuse.
-    fn of(hash_key: HashKey, pieces: &Receiver<Hashed>, emptied: &Sender<Vec<u8>>) -> Self {
-        let mut others = Others {
+    fn hash_pieces(
+        hash_key: UnitHashKey,
+        pieces: &Receiver<HashedPiece>,
+        emptied: &Sender<Vec<u8>>,
+    ) -> Self {
+        let mut others = SecondaryHashers {
             units: blake3::Hasher::new(),
-            blocks: block_hashes::Hasher::default(),
+            blocks: block_hashes::BlockHasher::default(),
         };
-        for Hashed { buffer, is_stored } in pieces {
+        for HashedPiece { buffer, is_stored } in pieces {
             others.blocks.update(&buffer);
             for unit in buffer.chunks(UNIT_BYTES) {
                 let hash = if is_stored {

@@ -1,12 +1,12 @@
 //! Downloads the packs of a backup concurrently.
 
 use crate::download::error::FetchError;
-use crate::encryption::{Identities, OpenError, open};
-use crate::format::{Extent, Key, Manifest, Pack, ROOT, UNIT_BYTES};
-use crate::remote_packs::mark_damaged;
+use crate::encryption::{Identities, OffsiteDecodeError, decode_object};
+use crate::format::{Extent, Manifest, ManifestPack, OffsiteKey, ROOT, UNIT_BYTES};
+use crate::remote_packs::mark_corrupt;
 use crate::store::{Store, StoreError};
 use bytes::Bytes;
-use disk::progress::Monitor;
+use disk::progress::ProgressMonitor;
 use ring::digest::{SHA256, digest};
 use std::io::Read;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -17,10 +17,10 @@ const MAX_PACK_BYTES: u64 = 64 << 20;
 /// Overlaps transfers with decrypting, decompressing and writing. With 4 MiB packs, this takes
 /// about 40 MiB. Larger packs get fewer readers, so that together they stay within
 /// `MAX_PACK_BYTES`. More readers would time out on the slowest supported link.
-const AT_ONCE: u64 = 6;
+const MAX_CONCURRENT_PACKS: u64 = 6;
 
 /// Receives a file index, the index of a unit in that file, and the data from that unit on.
-pub(crate) type TakeUnits<'t> = dyn Fn(usize, u64, &[u8]) -> Result<(), FetchError> + Sync + 't;
+pub(crate) type UnitSink<'t> = dyn Fn(usize, u64, &[u8]) -> Result<(), FetchError> + Sync + 't;
 
 /// Reads all packs of a backup, and passes their units to `take` in any order. `follow` runs
 /// concurrently and can wait for individual packs. If several packs fail, reports the first.
@@ -28,21 +28,21 @@ pub(crate) fn read_packs<F>(
     store: &dyn Store,
     Manifest { head, extents }: &Manifest,
     identities: Option<&Identities>,
-    monitor: &dyn Monitor,
-    take: &TakeUnits<'_>,
-    follow: impl FnOnce(&mut Arriving<'_>) -> Result<F, FetchError>,
+    monitor: &dyn ProgressMonitor,
+    take: &UnitSink<'_>,
+    follow: impl FnOnce(&mut PackProgress<'_>) -> Result<F, FetchError>,
 ) -> Result<F, FetchError> {
     monitor.step(
         "downloading",
         head.packs.iter().map(|pack| pack.bytes).sum(),
     );
-    let places = places(extents);
+    let places = sorted_extents(extents);
     let largest = head.packs.iter().map(|pack| pack.bytes).max();
     let readers = MAX_PACK_BYTES / largest.unwrap_or_default().max(1);
     let next = AtomicUsize::new(0);
     let (sender, arrived) = mpsc::channel();
     std::thread::scope(|scope| {
-        for _ in 0..readers.clamp(1, AT_ONCE) {
+        for _ in 0..readers.clamp(1, MAX_CONCURRENT_PACKS) {
             let (sender, next, places) = (sender.clone(), &next, &places);
             scope.spawn(move || {
                 loop {
@@ -50,7 +50,13 @@ pub(crate) fn read_packs<F>(
                     let Some(pack) = head.packs.get(index) else {
                         break;
                     };
-                    let read = read_pack(store, pack, identities, in_pack(places, index), take);
+                    let read = read_pack(
+                        store,
+                        pack,
+                        identities,
+                        extents_in_pack(places, index),
+                        take,
+                    );
                     if read.is_err() {
                         next.store(head.packs.len(), Ordering::Relaxed);
                     }
@@ -62,7 +68,7 @@ pub(crate) fn read_packs<F>(
             });
         }
         drop(sender);
-        let mut arriving = Arriving {
+        let mut arriving = PackProgress {
             packs: &head.packs,
             has: vec![false; head.packs.len()],
             arrived,
@@ -77,14 +83,14 @@ pub(crate) fn read_packs<F>(
 }
 
 /// Tracks which packs have been downloaded.
-pub(crate) struct Arriving<'a> {
-    packs: &'a [Pack],
+pub(crate) struct PackProgress<'a> {
+    packs: &'a [ManifestPack],
     has: Vec<bool>,
     arrived: Receiver<(usize, Result<(), FetchError>)>,
-    monitor: &'a dyn Monitor,
+    monitor: &'a dyn ProgressMonitor,
 }
 
-impl Arriving<'_> {
+impl PackProgress<'_> {
     /// Waits until all units of a pack have been delivered.
     pub(crate) fn wait_for(&mut self, index: usize) -> Result<(), FetchError> {
         while self.has.get(index) == Some(&false) {
@@ -106,13 +112,13 @@ impl Arriving<'_> {
                 *has = true;
             }
             let bytes = self.packs.get(index).map_or(0, |pack| pack.bytes);
-            self.go_on(bytes)?;
+            self.report_progress(bytes)?;
         }
         Ok(())
     }
 
     /// Reports progress. Fails if the download was canceled.
-    pub(crate) fn go_on(&self, bytes: u64) -> Result<(), FetchError> {
+    pub(crate) fn report_progress(&self, bytes: u64) -> Result<(), FetchError> {
         match self.monitor.advance(bytes).is_break() {
             true => Err(FetchError::Stopped),
             false => Ok(()),
@@ -121,23 +127,27 @@ impl Arriving<'_> {
 }
 
 /// Reads an object, and distinguishes one unreadable object from an unreachable store.
-pub(crate) fn get(store: &dyn Store, name: &str, max_bytes: u64) -> Result<Bytes, FetchError> {
+pub(crate) fn get_object(
+    store: &dyn Store,
+    name: &str,
+    max_bytes: u64,
+) -> Result<Bytes, FetchError> {
     store.get(name, max_bytes).map_err(|error| match error {
-        StoreError::Failed { .. } if store.dirs(ROOT).is_ok() => FetchError::Unreadable(error),
+        StoreError::Failed { .. } if store.list_dirs(ROOT).is_ok() => FetchError::Unreadable(error),
         error => error.into(),
     })
 }
 
 /// An extent and the index of its file.
-struct Belongs {
+struct FileExtent {
     file: usize,
     extent: Extent,
 }
 
 /// Returns the extents of all files, sorted by pack and offset.
-fn places(extents: &[Vec<Extent>]) -> Vec<Belongs> {
+fn sorted_extents(extents: &[Vec<Extent>]) -> Vec<FileExtent> {
     let all = extents.iter().enumerate().flat_map(|(file, extents)| {
-        extents.iter().map(move |extent| Belongs {
+        extents.iter().map(move |extent| FileExtent {
             file,
             extent: *extent,
         })
@@ -147,7 +157,7 @@ fn places(extents: &[Vec<Extent>]) -> Vec<Belongs> {
     all
 }
 
-fn in_pack(places: &[Belongs], index: usize) -> &[Belongs] {
+fn extents_in_pack(places: &[FileExtent], index: usize) -> &[FileExtent] {
     let before = |end: usize| places.partition_point(|place| (place.extent.pack as usize) < end);
     places
         .get(before(index)..before(index + 1))
@@ -156,26 +166,26 @@ fn in_pack(places: &[Belongs], index: usize) -> &[Belongs] {
 
 fn read_pack(
     store: &dyn Store,
-    pack: &Pack,
+    pack: &ManifestPack,
     identities: Option<&Identities>,
-    places: &[Belongs],
-    take: &TakeUnits<'_>,
+    places: &[FileExtent],
+    take: &UnitSink<'_>,
 ) -> Result<(), FetchError> {
     /// How many units are decompressed at once.
     const BUFFER_UNITS: u64 = 16;
     let name = format!("{ROOT}/{}", pack.key);
     let sum = |object: &Bytes| hex(digest(&SHA256, object).as_ref());
-    let mut object = get(store, &name, MAX_PACK_BYTES)?;
+    let mut object = get_object(store, &name, MAX_PACK_BYTES)?;
     let mut found = sum(&object);
     if found != pack.sha256 {
         // Retry once, in case the object was corrupted in transit.
         drop(object);
-        object = get(store, &name, MAX_PACK_BYTES)?;
+        object = get_object(store, &name, MAX_PACK_BYTES)?;
         found = sum(&object);
     }
     if found != pack.sha256 {
         return Err(FetchError::Pack {
-            is_marked: mark_damaged(store, &name),
+            is_marked: mark_corrupt(store, &name),
             name,
             found,
             expected: pack.sha256.clone(),
@@ -185,24 +195,24 @@ fn read_pack(
         name: name.clone(),
         source,
     };
-    let is_encrypted = Key::parse_short(&pack.key).is_some_and(|key| key.encrypted);
-    let mut content = open(&object, is_encrypted, identities).map_err(open_error)?;
+    let is_encrypted = OffsiteKey::parse_relative(&pack.key).is_some_and(|key| key.encrypted);
+    let mut content = decode_object(&object, is_encrypted, identities).map_err(open_error)?;
     let mut read = |units: u64, buffer: &mut Vec<u8>| {
         buffer.resize(units as usize * UNIT_BYTES, 0);
         let read = content.read_exact(buffer);
-        read.map_err(|error| open_error(OpenError::Damaged(error.to_string())))
+        read.map_err(|error| open_error(OffsiteDecodeError::Damaged(error.to_string())))
     };
     let mut buffer = Vec::new();
     // Two files can share a unit, which is then still in the buffer.
     let (mut start, mut end) = (0, 0);
-    for Belongs { file, extent } in places {
+    for FileExtent { file, extent } in places {
         let mut done = 0;
         while done < extent.units {
             let wanted = extent.place + done;
             while wanted >= end {
                 let units = BUFFER_UNITS.min(pack.units.saturating_sub(end));
                 if units == 0 {
-                    return Err(open_error(OpenError::Damaged(
+                    return Err(open_error(OffsiteDecodeError::Damaged(
                         "the pack is truncated".into(),
                     )));
                 }
@@ -210,7 +220,7 @@ fn read_pack(
                 (start, end) = (end, end + units);
             }
             let Some(skipped) = wanted.checked_sub(start) else {
-                return Err(open_error(OpenError::Damaged(
+                return Err(open_error(OffsiteDecodeError::Damaged(
                     "the pack has overlapping extents".into(),
                 )));
             };

@@ -1,14 +1,16 @@
 //! Verifies an off-site backup against its manifest without writing to disk.
 
-use crate::catalog::filter::Whose;
-use crate::download::backup::{Copy, copies, manifest_of};
+use crate::catalog::filter::OffsiteFilter;
+use crate::download::backup::{OffsiteBackup, list_backups, load_manifest_and_unmark};
 use crate::download::error::FetchError;
 use crate::download::packs::read_packs;
 use crate::encryption::Identities;
-use crate::format::{File, ManifestError, UNIT_BYTES, from_hex, last_of_lost};
+use crate::format::{
+    ManifestError, ManifestFile, UNIT_BYTES, from_hex, last_backups_of_lost_clusters,
+};
 use crate::store::{Store, StoreError};
-use crate::upload_state::{Hash, HashKey, UNUSED};
-use disk::progress::Monitor;
+use crate::upload_state::{UNUSED, UnitHash, UnitHashKey};
+use disk::progress::ProgressMonitor;
 use etcd_file::snapshot_file::Trailer;
 use jiff::Timestamp;
 use std::collections::BTreeSet;
@@ -18,7 +20,7 @@ use std::sync::{Mutex, PoisonError};
 const MAX_FILE_BYTES: u64 = 1 << 40;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Read {
+pub struct OffsiteVerifyStats {
     pub objects: u64,
     pub bytes: u64,
 }
@@ -26,14 +28,14 @@ pub struct Read {
 /// Downloads, decrypts and checks every object that a backup references.
 pub fn verify(
     store: &dyn Store,
-    copy: &Copy,
+    copy: &OffsiteBackup,
     identities: Option<&Identities>,
     signer: Option<&str>,
-    monitor: &dyn Monitor,
-) -> Result<Read, FetchError> {
-    let manifest = manifest_of(store, copy, identities, signer)?;
+    monitor: &dyn ProgressMonitor,
+) -> Result<OffsiteVerifyStats, FetchError> {
+    let manifest = load_manifest_and_unmark(store, copy, identities, signer)?;
     let head = &manifest.head;
-    let hash_key = HashKey(from_hex(&head.hash_key).unwrap_or([0; 32]));
+    let hash_key = UnitHashKey(from_hex(&head.hash_key).unwrap_or([0; 32]));
     if head.files.iter().any(|file| file.bytes > MAX_FILE_BYTES) {
         let source = ManifestError::Damaged("implausible file size".into());
         let name = copy.key.to_string();
@@ -41,16 +43,16 @@ pub fn verify(
     }
     let snapshot = format!("snapshot_{}.db", copy.backup);
     let files = head.files.iter();
-    let files: Vec<_> = files.map(|file| Hashes::new(file, &snapshot)).collect();
+    let files: Vec<_> = files.map(|file| UnitHashes::new(file, &snapshot)).collect();
     let take = |file: usize, unit: u64, bytes: &[u8]| {
         if let Some(file) = files.get(file) {
-            file.note(hash_key, unit, bytes);
+            file.add_units(hash_key, unit, bytes);
         }
         Ok(())
     };
     read_packs(store, &manifest, identities, monitor, &take, |_| Ok(()))?;
     for (hashes, file) in files.iter().zip(&head.files) {
-        let found = hashes.of_all(file);
+        let found = hashes.file_hash(file);
         if found != file.hash {
             return Err(FetchError::Content {
                 file: file.name.clone(),
@@ -59,24 +61,24 @@ pub fn verify(
             });
         }
     }
-    Ok(Read {
+    Ok(OffsiteVerifyStats {
         objects: head.packs.len() as u64 + 1,
         bytes: head.packs.iter().map(|pack| pack.bytes).sum(),
     })
 }
 
 /// The hashes of a file's stored units.
-struct Hashes {
+struct UnitHashes {
     /// The stored length of the file.
     bytes: u64,
-    units: Mutex<Vec<Hash>>,
+    units: Mutex<Vec<UnitHash>>,
 }
 
-impl Hashes {
-    fn new(file: &File, snapshot: &str) -> Self {
-        Hashes {
+impl UnitHashes {
+    fn new(file: &ManifestFile, snapshot: &str) -> Self {
+        UnitHashes {
             // The SHA-256 trailer of a snapshot is not stored.
-            bytes: match Trailer::of(file.bytes) {
+            bytes: match Trailer::from_file_size(file.bytes) {
                 Trailer::Present { data_bytes } if file.name == snapshot => data_bytes,
                 _ => file.bytes,
             },
@@ -84,7 +86,7 @@ impl Hashes {
         }
     }
 
-    fn note(&self, key: HashKey, first: u64, bytes: &[u8]) {
+    fn add_units(&self, key: UnitHashKey, first: u64, bytes: &[u8]) {
         let hash = |(unit, bytes): (u64, &[u8])| {
             let length = self.bytes.saturating_sub(unit * UNIT_BYTES as u64);
             let length = length.min(bytes.len() as u64) as usize;
@@ -101,7 +103,7 @@ impl Hashes {
         }
     }
 
-    fn of_all(&self, file: &File) -> String {
+    fn file_hash(&self, file: &ManifestFile) -> String {
         let units = self.units.lock().unwrap_or_else(PoisonError::into_inner);
         let mut hasher = blake3::Hasher::new();
         for unit in 0..file.units() {
@@ -115,18 +117,18 @@ impl Hashes {
 /// that of the backups skipped because they have expired.
 pub fn backups_to_verify(
     store: &dyn Store,
-    filter: &Whose<'_>,
+    filter: &OffsiteFilter<'_>,
     all: bool,
-) -> Result<(Vec<Copy>, u32), StoreError> {
+) -> Result<(Vec<OffsiteBackup>, u32), StoreError> {
     let mut nodes = BTreeSet::new();
     let mut expired = 0;
-    let copies = copies(store, filter)?;
+    let copies = list_backups(store, filter)?;
     let now = store
         .clock()
         .map_or_else(Timestamp::now, |(theirs, _)| theirs);
-    let lost = last_of_lost(copies.iter().map(|copy| &copy.key));
+    let lost = last_backups_of_lost_clusters(copies.iter().map(|copy| &copy.key));
     let lost: Vec<_> = lost.into_values().cloned().collect();
-    let wanted = |copy: &Copy| {
+    let wanted = |copy: &OffsiteBackup| {
         let holder = &copy.key.holder;
         // The newest of each node comes first, and stays also after its time.
         let is_newest = nodes.insert((holder.cluster, holder.node.clone()));

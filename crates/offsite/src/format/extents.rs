@@ -17,7 +17,7 @@ pub struct Extent {
 /// Builds the extent map of a file. The encoding is compact, because a large database has hundreds
 /// of thousands of extents.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Extents {
+pub struct ExtentMapBuilder {
     bytes: Vec<u8>,
     count: u64,
     /// The end of the last extent encoded in `bytes`.
@@ -25,7 +25,7 @@ pub struct Extents {
     open: Option<Extent>,
 }
 
-impl Extents {
+impl ExtentMapBuilder {
     /// Adds the next stored unit.
     pub fn push(&mut self, unit: u64, pack: u32, place: u64) {
         if let Some(open) = &mut self.open
@@ -133,8 +133,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_map_is_read_as_it_was_written(units in proptest::collection::vec(proptest::option::of((0..3_u32, 0..40_u64)), 0..300)) {
-            let mut extents = Extents::default();
+        fn extent_map_round_trips(units in proptest::collection::vec(proptest::option::of((0..3_u32, 0..40_u64)), 0..300)) {
+            let mut extents = ExtentMapBuilder::default();
             for (unit, stored) in (0..).zip(&units) {
                 if let Some((pack, place)) = stored {
                     extents.push(unit, *pack, *place);
@@ -154,7 +154,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_a_map_or_an_error(map: Vec<u8>, count in 0..100_u64) {
+        fn arbitrary_bytes_never_panic(map: Vec<u8>, count in 0..100_u64) {
             if let Ok(extents) = read(&mut map.as_slice(), count, 50, &[10, 20]) {
                 let last = extents.last().map_or(0, |extent| extent.start + extent.units);
                 prop_assert!(last <= 50);

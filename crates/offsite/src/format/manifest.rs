@@ -2,7 +2,7 @@
 
 use super::extents::{self, Extent};
 use super::unit::UNIT_BYTES;
-use crate::format::object_key::{Key, Kind};
+use crate::format::object_key::{OffsiteKey, OffsiteObjectKind};
 use ring::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
 use serde::{Deserialize, Serialize};
 use text::hex::hex;
@@ -11,7 +11,7 @@ const VERSION: u32 = 1;
 const SIGNATURE_BYTES: usize = 64;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Head {
+pub struct ManifestHeader {
     pub version: u32,
     /// The manifest's own name.
     pub key: String,
@@ -21,15 +21,15 @@ pub struct Head {
     pub signer: String,
     /// The key for unit hashes, in hex.
     pub hash_key: String,
-    pub packs: Vec<Pack>,
-    pub files: Vec<File>,
+    pub packs: Vec<ManifestPack>,
+    pub files: Vec<ManifestFile>,
     /// The node's logbook. It is not in `files`, because older readers would reject the backup.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub logbook: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Pack {
+pub struct ManifestPack {
     /// The object name, relative to `ROOT`.
     pub key: String,
     pub bytes: u64,
@@ -39,7 +39,7 @@ pub struct Pack {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct File {
+pub struct ManifestFile {
     pub name: String,
     pub bytes: u64,
     /// The number of extents that the file has in the map.
@@ -48,7 +48,7 @@ pub struct File {
     pub hash: String,
 }
 
-impl File {
+impl ManifestFile {
     #[must_use]
     pub fn units(&self) -> u64 {
         self.bytes.div_ceil(UNIT_BYTES as u64)
@@ -57,7 +57,7 @@ impl File {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Manifest {
-    pub head: Head,
+    pub head: ManifestHeader,
     /// The extents of each file, in the order of `head.files`.
     pub extents: Vec<Vec<Extent>>,
 }
@@ -80,8 +80,8 @@ pub enum ManifestError {
 
 impl Manifest {
     /// Serializes and signs a manifest. `map` is the concatenated extent maps of all files.
-    pub fn write(
-        mut head: Head,
+    pub fn encode(
+        mut head: ManifestHeader,
         map: &[u8],
         signer: &Ed25519KeyPair,
     ) -> Result<Vec<u8>, serde_json::Error> {
@@ -96,7 +96,7 @@ impl Manifest {
     }
 
     /// Parses a manifest, and checks its signature and that it was written as `key`.
-    pub fn read(bytes: &[u8], key: &Key) -> Result<Self, ManifestError> {
+    pub fn decode(bytes: &[u8], key: &OffsiteKey) -> Result<Self, ManifestError> {
         let damaged = |problem: &str| ManifestError::Damaged(problem.into());
         let end = bytes.iter().position(|byte| *byte == b'\n');
         let (line, rest) = end
@@ -104,15 +104,15 @@ impl Manifest {
             .ok_or_else(|| damaged("missing header"))?;
         /// The part of the header that all versions share.
         #[derive(Deserialize)]
-        struct Any {
+        struct VersionOnly {
             version: u32,
         }
         let not_json = |error: serde_json::Error| ManifestError::Damaged(error.to_string());
-        let Any { version } = serde_json::from_slice(line).map_err(not_json)?;
+        let VersionOnly { version } = serde_json::from_slice(line).map_err(not_json)?;
         if version > VERSION {
             return Err(ManifestError::TooNew(version));
         }
-        let head: Head = serde_json::from_slice(line).map_err(not_json)?;
+        let head: ManifestHeader = serde_json::from_slice(line).map_err(not_json)?;
         let map_bytes = rest
             .len()
             .checked_sub(SIGNATURE_BYTES)
@@ -125,12 +125,13 @@ impl Manifest {
         UnparsedPublicKey::new(&ED25519, signer)
             .verify(signed, signature)
             .map_err(|_| ManifestError::Signature)?;
-        if head.key != key.short() {
+        if head.key != key.relative_name() {
             return Err(ManifestError::Replayed { written: head.key });
         }
         for pack in &head.packs {
-            let place = Key::parse_short(&pack.key);
-            let is_pack = place.is_some_and(|place| matches!(place.kind, Kind::Pack { .. }));
+            let place = OffsiteKey::parse_relative(&pack.key);
+            let is_pack =
+                place.is_some_and(|place| matches!(place.kind, OffsiteObjectKind::Pack { .. }));
             if !is_pack || from_hex::<32>(&pack.sha256).is_none() {
                 return Err(damaged("invalid pack reference"));
             }
@@ -168,21 +169,21 @@ pub fn from_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::extents::Extents;
+    use super::super::extents::ExtentMapBuilder;
     use super::*;
-    use crate::format::object_key::{Holder, LineageId};
-    use crate::format::retention::Class;
+    use crate::format::object_key::{Lineage, LineageId};
+    use crate::format::retention::RetentionClass;
 
     fn signer(seed: u8) -> Ed25519KeyPair {
         Ed25519KeyPair::from_seed_unchecked(&[seed; 32]).unwrap()
     }
 
-    fn key(revision: i64) -> Key {
-        Key {
-            class: Class::Day,
-            holder: Holder::of(1, "node-1", LineageId(2)),
+    fn key(revision: i64) -> OffsiteKey {
+        OffsiteKey {
+            class: RetentionClass::Day,
+            holder: Lineage::new(1, "node-1", LineageId(2)),
             expires: "2027-01-02T15:04:05Z".parse().unwrap(),
-            kind: Kind::Manifest {
+            kind: OffsiteObjectKind::Manifest {
                 backup: "2026-11-22_031500".into(),
                 revision,
             },
@@ -190,27 +191,27 @@ mod tests {
         }
     }
 
-    fn pack() -> Key {
-        Key {
-            kind: Kind::Pack { id: 9 },
+    fn pack() -> OffsiteKey {
+        OffsiteKey {
+            kind: OffsiteObjectKind::Pack { id: 9 },
             ..key(0)
         }
     }
 
-    fn head() -> Head {
-        Head {
+    fn head() -> ManifestHeader {
+        ManifestHeader {
             version: 0,
-            key: key(411).short(),
+            key: key(411).relative_name(),
             record: "{}".into(),
             signer: String::new(),
             hash_key: "00".repeat(32),
-            packs: vec![Pack {
-                key: pack().short(),
+            packs: vec![ManifestPack {
+                key: pack().relative_name(),
                 bytes: 100,
                 sha256: "ab".repeat(32),
                 units: 3,
             }],
-            files: vec![File {
+            files: vec![ManifestFile {
                 name: "snapshot".into(),
                 bytes: 5 * 4096,
                 extents: 2,
@@ -221,16 +222,16 @@ mod tests {
     }
 
     fn written() -> Vec<u8> {
-        let mut extents = Extents::default();
+        let mut extents = ExtentMapBuilder::default();
         for (unit, place) in [(1, 0), (2, 1), (4, 2)] {
             extents.push(unit, 0, place);
         }
-        Manifest::write(head(), &extents.finish().0, &signer(1)).unwrap()
+        Manifest::encode(head(), &extents.finish().0, &signer(1)).unwrap()
     }
 
     #[test]
-    fn a_manifest_is_read_as_its_node_wrote_it() {
-        let manifest = Manifest::read(&written(), &key(411)).unwrap();
+    fn manifest_round_trips() {
+        let manifest = Manifest::decode(&written(), &key(411)).unwrap();
         assert_eq!(manifest.head.signer, hex(signer(1).public_key().as_ref()));
         assert_eq!(manifest.head.files, head().files);
         let places: Vec<_> = manifest.extents[0].iter().map(|row| row.place).collect();
@@ -238,22 +239,22 @@ mod tests {
     }
 
     #[test]
-    fn a_manifest_that_was_changed_cut_or_copied_to_another_name_is_refused() {
+    fn modified_truncated_or_renamed_manifest_is_rejected() {
         let whole = written();
         for at in 0..whole.len() {
             let mut changed = whole.clone();
             changed[at] ^= 1;
-            assert!(Manifest::read(&changed, &key(411)).is_err(), "byte {at}");
-            assert!(Manifest::read(&whole[..at], &key(411)).is_err(), "{at}");
+            assert!(Manifest::decode(&changed, &key(411)).is_err(), "byte {at}");
+            assert!(Manifest::decode(&whole[..at], &key(411)).is_err(), "{at}");
         }
-        let replayed = Manifest::read(&whole, &key(412)).unwrap_err();
+        let replayed = Manifest::decode(&whole, &key(412)).unwrap_err();
         assert!(matches!(replayed, ManifestError::Replayed { .. }));
     }
 
     #[test]
-    fn a_manifest_of_a_later_version_is_named_as_such() {
+    fn newer_manifest_version_is_reported() {
         let later = String::from_utf8_lossy(&written()).replace("\"version\":1", "\"version\":2");
-        let error = Manifest::read(later.as_bytes(), &key(411)).unwrap_err();
+        let error = Manifest::decode(later.as_bytes(), &key(411)).unwrap_err();
         assert_eq!(error, ManifestError::TooNew(2));
     }
 }

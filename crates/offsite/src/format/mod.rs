@@ -1,7 +1,7 @@
 //! Defines the storage format that `docs/reference/offsite-format.md` describes. Performs no I/O.
 //!
 //! Files are split into units, and units are stored in packs. A signed [`Manifest`] maps each file
-//! to its units. An object's name ([`Key`]) holds its lineage and expiry time.
+//! to its units. An object's name ([`OffsiteKey`]) holds its lineage and expiry time.
 
 mod extents;
 mod manifest;
@@ -13,11 +13,18 @@ mod prune;
 mod retention;
 mod unit;
 
-pub use extents::{Extent, Extents};
-pub use manifest::{File, Head, Manifest, ManifestError, Pack, from_hex};
-pub use object_key::{Holder, Key, Kind, LineageId, ROOT, time_of, time_text};
-pub use object_loss::Loss;
-pub use pack_references::{Beside, NeededPack, Needs, NeedsOfCopy, Sum, rows, short_sum, sum_of};
-pub use prune::{Needed, last_of_lost, removable};
-pub use retention::{Class, Keep, KeepError, Lifetime, Marks};
+pub use extents::{Extent, ExtentMapBuilder};
+pub use manifest::{Manifest, ManifestError, ManifestFile, ManifestHeader, ManifestPack, from_hex};
+pub use object_key::{
+    Lineage, LineageId, OffsiteKey, OffsiteObjectKind, ROOT, format_key_time, parse_key_time,
+};
+pub use object_loss::ObjectLoss;
+pub use pack_references::{
+    BackupPackRanges, CompanionObject, ObjectChecksum, PackReferences, ReferencedPack,
+    short_sha256, to_ranges, truncate_sha256,
+};
+pub use prune::{RequiredPacks, last_backups_of_lost_clusters, prunable_objects};
+pub use retention::{
+    CoveredPeriods, OffsiteRetention, ParseOffsiteRetentionError, RetentionClass, UploadLifetime,
+};
 pub use unit::UNIT_BYTES;

@@ -1,6 +1,6 @@
 //! Formats and parses object names.
 
-use crate::format::retention::Class;
+use crate::format::retention::RetentionClass;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use std::fmt;
@@ -13,14 +13,14 @@ const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 
 /// Formats a time for use in an object name.
 #[must_use]
-pub fn time_text(time: Timestamp) -> String {
+pub fn format_key_time(time: Timestamp) -> String {
     let time = time.to_zoned(TimeZone::UTC).strftime(TIME_FORMAT);
     time.to_string()
 }
 
 /// Parses a time from an object name.
 #[must_use]
-pub fn time_of(text: &str) -> Option<Timestamp> {
+pub fn parse_key_time(text: &str) -> Option<Timestamp> {
     let time = jiff::civil::DateTime::strptime(TIME_FORMAT, text).ok()?;
     Some(time.to_zoned(TimeZone::UTC).ok()?.timestamp())
 }
@@ -31,24 +31,24 @@ pub struct LineageId(pub u64);
 
 /// A lineage, with the cluster and node that own it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Holder {
+pub struct Lineage {
     /// The ID of the etcd cluster.
     pub cluster: u64,
-    /// The node name, sanitized by [`Holder::of`].
+    /// The node name, sanitized by [`Lineage::new`].
     pub node: String,
     pub lineage: LineageId,
 }
 
-impl Holder {
+impl Lineage {
     #[must_use]
-    pub fn of(cluster: u64, node: &str, lineage: LineageId) -> Self {
+    pub fn new(cluster: u64, node: &str, lineage: LineageId) -> Self {
         let is_plain = |char: &char| char.is_ascii_alphanumeric() || ".-_".contains(*char);
         let plain = node
             .chars()
             .take(253)
             .map(|char| if is_plain(&char) { char } else { '_' });
         let node: String = plain.collect();
-        Holder {
+        Lineage {
             cluster,
             // A path segment must not be empty, `.` or `..`.
             node: if node.chars().all(|char| char == '.') {
@@ -62,7 +62,7 @@ impl Holder {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
+pub enum OffsiteObjectKind {
     Pack {
         id: u64,
     },
@@ -75,32 +75,34 @@ pub enum Kind {
 
 /// The name of an object, relative to the destination's prefix.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Key {
-    pub class: Class,
-    pub holder: Holder,
+pub struct OffsiteKey {
+    pub class: RetentionClass,
+    pub holder: Lineage,
     pub expires: Timestamp,
-    pub kind: Kind,
+    pub kind: OffsiteObjectKind,
     pub encrypted: bool,
 }
 
-impl Key {
+impl OffsiteKey {
     #[must_use]
     pub fn is_manifest(&self) -> bool {
-        matches!(self.kind, Kind::Manifest { .. })
+        matches!(self.kind, OffsiteObjectKind::Manifest { .. })
     }
 
     /// Returns the name relative to `ROOT`, as manifests store it.
     #[must_use]
-    pub fn short(&self) -> String {
-        let Holder {
+    pub fn relative_name(&self) -> String {
+        let Lineage {
             cluster,
             node,
             lineage: LineageId(lineage),
         } = &self.holder;
-        let expires = time_text(self.expires);
+        let expires = format_key_time(self.expires);
         let (kind, name) = match &self.kind {
-            Kind::Pack { id } => ("data", format!("{id:016x}")),
-            Kind::Manifest { backup, revision } => ("manifest", format!("{backup}-r{revision}")),
+            OffsiteObjectKind::Pack { id } => ("data", format!("{id:016x}")),
+            OffsiteObjectKind::Manifest { backup, revision } => {
+                ("manifest", format!("{backup}-r{revision}"))
+            }
         };
         let class = self.class.letter();
         let ending = if self.encrypted { "age" } else { "zst" };
@@ -109,35 +111,37 @@ impl Key {
 
     /// Parses a name relative to `ROOT`.
     #[must_use]
-    pub fn parse_short(text: &str) -> Option<Self> {
+    pub fn parse_relative(text: &str) -> Option<Self> {
         let mut parts = text.split('/');
         let mut next = || parts.next();
-        let class = Class::from_letter(next()?)?;
+        let class = RetentionClass::from_letter(next()?)?;
         let kind = next()?;
-        let cluster = digits(next()?)?;
+        let cluster = parse_hex_id(next()?)?;
         let (node, lineage) = next()?.rsplit_once('-')?;
-        let expires = time_of(next()?)?;
+        let expires = parse_key_time(next()?)?;
         let (name, ending) = next()?.rsplit_once('.')?;
         if parts.next().is_some() {
             return None;
         }
         let kind = match kind {
-            "data" => Kind::Pack { id: digits(name)? },
+            "data" => OffsiteObjectKind::Pack {
+                id: parse_hex_id(name)?,
+            },
             "manifest" => {
                 let (backup, revision) = name.rsplit_once("-r")?;
-                Kind::Manifest {
+                OffsiteObjectKind::Manifest {
                     backup: backup.into(),
                     revision: revision.parse().ok()?,
                 }
             }
             _ => return None,
         };
-        let key = Key {
+        let key = OffsiteKey {
             class,
-            holder: Holder {
+            holder: Lineage {
                 cluster,
                 node: node.into(),
-                lineage: LineageId(digits(lineage)?),
+                lineage: LineageId(parse_hex_id(lineage)?),
             },
             expires,
             kind,
@@ -148,20 +152,20 @@ impl Key {
             },
         };
         // Accept only the canonical form, so that names and keys map one to one.
-        (key.short() == text).then_some(key)
+        (key.relative_name() == text).then_some(key)
     }
 
     /// Returns the directories of a lineage, one per class.
-    pub fn dirs(kind: &'static str, holder: &Holder) -> impl Iterator<Item = String> {
+    pub fn dirs(kind: &'static str, holder: &Lineage) -> impl Iterator<Item = String> {
         let holder = holder.clone();
-        Class::ALL
+        RetentionClass::ALL
             .into_iter()
-            .map(move |class| Key::dir(class, kind, &holder))
+            .map(move |class| OffsiteKey::dir(class, kind, &holder))
     }
 
     #[must_use]
-    pub fn dir(class: Class, kind: &str, holder: &Holder) -> String {
-        let Holder {
+    pub fn dir(class: RetentionClass, kind: &str, holder: &Lineage) -> String {
+        let Lineage {
             cluster,
             node,
             lineage: LineageId(lineage),
@@ -171,26 +175,26 @@ impl Key {
     }
 }
 
-fn digits(text: &str) -> Option<u64> {
+fn parse_hex_id(text: &str) -> Option<u64> {
     (text.len() == 16)
         .then(|| u64::from_str_radix(text, 16).ok())
         .flatten()
 }
 
-impl fmt::Display for Key {
+impl fmt::Display for OffsiteKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{ROOT}/{}", self.short())
+        write!(f, "{ROOT}/{}", self.relative_name())
     }
 }
 
-impl FromStr for Key {
+impl FromStr for OffsiteKey {
     type Err = ();
 
     fn from_str(text: &str) -> Result<Self, ()> {
         let short = text
             .strip_prefix(ROOT)
             .and_then(|rest| rest.strip_prefix('/'));
-        short.and_then(Key::parse_short).ok_or(())
+        short.and_then(OffsiteKey::parse_relative).ok_or(())
     }
 }
 
@@ -198,10 +202,10 @@ impl FromStr for Key {
 mod tests {
     use super::*;
 
-    fn key(node: &str, kind: Kind) -> Key {
-        Key {
-            class: Class::Hour,
-            holder: Holder::of(0xcdf8_1818_e322_6d85, node, LineageId(7)),
+    fn key(node: &str, kind: OffsiteObjectKind) -> OffsiteKey {
+        OffsiteKey {
+            class: RetentionClass::Hour,
+            holder: Lineage::new(0xcdf8_1818_e322_6d85, node, LineageId(7)),
             expires: "2027-01-02T15:04:05Z".parse().unwrap(),
             kind,
             encrypted: true,
@@ -209,8 +213,8 @@ mod tests {
     }
 
     #[test]
-    fn a_name_is_read_as_it_was_written() {
-        let manifest = Kind::Manifest {
+    fn key_round_trips() {
+        let manifest = OffsiteObjectKind::Manifest {
             backup: "2026-11-22_031500".into(),
             revision: 411,
         };
@@ -220,7 +224,7 @@ mod tests {
             "lifeboat1/h/manifest/cdf81818e3226d85/node-1-0000000000000007/20270102T150405Z/2026-11-22_031500-r411.age"
         );
         for node in ["node-1", "a.b", "", "..", "ä/../x y", &"n".repeat(999)] {
-            for kind in [manifest.clone(), Kind::Pack { id: u64::MAX }] {
+            for kind in [manifest.clone(), OffsiteObjectKind::Pack { id: u64::MAX }] {
                 let key = key(node, kind);
                 assert_eq!(key.to_string().parse(), Ok(key));
             }
@@ -228,9 +232,9 @@ mod tests {
     }
 
     #[test]
-    fn names_of_others_are_not_ours() {
-        let good = key("node-1", Kind::Pack { id: 1 }).to_string();
-        assert!(good.parse::<Key>().is_ok());
+    fn foreign_names_are_rejected() {
+        let good = key("node-1", OffsiteObjectKind::Pack { id: 1 }).to_string();
+        assert!(good.parse::<OffsiteKey>().is_ok());
         for (from, to) in [
             ("lifeboat1", "lifeboat2"),
             ("/h/", "/x/"),
@@ -243,7 +247,7 @@ mod tests {
             ("node-1-", "node-1"),
         ] {
             let bad = good.replace(from, to);
-            assert!(bad != good && bad.parse::<Key>().is_err(), "{bad}");
+            assert!(bad != good && bad.parse::<OffsiteKey>().is_err(), "{bad}");
         }
     }
 }

@@ -5,27 +5,27 @@ use std::fmt;
 
 /// The reason why a backup is not restorable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Loss {
+pub enum ObjectLoss {
     Missing,
     Damaged,
     /// The object must first be restored from archive storage.
     Archived,
 }
 
-impl Loss {
+impl ObjectLoss {
     /// Returns whether a new upload must replace the backup. An archived one is recoverable, and
     /// its replacement would be archived too.
-    pub(crate) fn needs_another(self) -> bool {
-        self != Loss::Archived
+    pub(crate) fn needs_replacement(self) -> bool {
+        self != ObjectLoss::Archived
     }
 }
 
-impl fmt::Display for Loss {
+impl fmt::Display for ObjectLoss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Loss::Missing => "is missing",
-            Loss::Damaged => "is corrupt",
-            Loss::Archived => "is in archive storage",
+            ObjectLoss::Missing => "is missing",
+            ObjectLoss::Damaged => "is corrupt",
+            ObjectLoss::Archived => "is in archive storage",
         })
     }
 }
@@ -35,8 +35,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_rule_moves_to_an_archive_is_not_sent_after_it_again_and_again() {
-        let needed = [Loss::Missing, Loss::Damaged, Loss::Archived].map(Loss::needs_another);
+    fn archived_objects_need_no_replacement() {
+        let needed = [
+            ObjectLoss::Missing,
+            ObjectLoss::Damaged,
+            ObjectLoss::Archived,
+        ]
+        .map(ObjectLoss::needs_replacement);
         assert_eq!(needed, [true, true, false]);
     }
 }

@@ -1,8 +1,8 @@
 //! Records, unencrypted, which packs the backups of a lineage reference. Manifests need the private
 //! key, but restorability must be checkable without it.
 
-use crate::format::object_key::Key;
-use crate::format::object_loss::Loss;
+use crate::format::object_key::OffsiteKey;
+use crate::format::object_loss::ObjectLoss;
 use jiff::Timestamp;
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
@@ -13,80 +13,82 @@ const VERSION: u32 = 1;
 
 /// An object that accompanies another one, and is named after it with a suffix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Beside {
+pub enum CompanionObject {
     /// Accompanies a manifest, and holds the [`Needs`] of its lineage.
     Needs,
     /// Marks a pack or a manifest that a reader found to be corrupt.
     Damaged,
 }
 
-impl Beside {
-    const ALL: [Beside; 2] = [Beside::Needs, Beside::Damaged];
+impl CompanionObject {
+    const ALL: [CompanionObject; 2] = [CompanionObject::Needs, CompanionObject::Damaged];
 
-    fn ending(self) -> &'static str {
+    fn suffix(self) -> &'static str {
         match self {
-            Beside::Needs => ".needs",
-            Beside::Damaged => ".damaged",
+            CompanionObject::Needs => ".needs",
+            CompanionObject::Damaged => ".damaged",
         }
     }
 
     /// Returns the name of this companion of `object`.
     #[must_use]
     pub fn name(self, object: &str) -> String {
-        format!("{object}{}", self.ending())
+        format!("{object}{}", self.suffix())
     }
 
     /// Returns the accompanied object, if `name` is a companion of this kind.
     #[must_use]
-    pub fn object(self, name: &str) -> Option<Key> {
-        name.strip_suffix(self.ending())?.parse().ok()
+    pub fn parse_subject(self, name: &str) -> Option<OffsiteKey> {
+        name.strip_suffix(self.suffix())?.parse().ok()
     }
 
     /// Returns the accompanied object, if `name` is a companion of any kind.
     #[must_use]
-    pub fn of(name: &str) -> Option<Key> {
-        Beside::ALL.iter().find_map(|beside| beside.object(name))
+    pub fn parse_any_subject(name: &str) -> Option<OffsiteKey> {
+        CompanionObject::ALL
+            .iter()
+            .find_map(|beside| beside.parse_subject(name))
     }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Needs {
+pub struct PackReferences {
     version: u32,
     /// When the node last scrubbed any data. Absent if never; it may lack read permission.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub read_at: Option<Timestamp>,
-    pub packs: Vec<NeededPack>,
-    copies: Vec<NeedsOfCopy>,
+    pub packs: Vec<ReferencedPack>,
+    copies: Vec<BackupPackRanges>,
     /// The ID of the member that was backed up. Older versions omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub member: Option<String>,
-    /// The [`sum_of`] the Kubernetes cluster's UID. etcd's cluster ID is no substitute, because it
+    /// The [`short_sha256`] the Kubernetes cluster's UID. etcd's cluster ID is no substitute, because it
     /// is derived from addresses. Absent without Kubernetes and in older versions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NeededPack {
+pub struct ReferencedPack {
     /// The object name, relative to `ROOT`.
     pub key: String,
     pub bytes: u64,
     /// When the pack was last uploaded or scrubbed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seen_at: Option<Timestamp>,
-    /// The [`sum_of`] the uploaded object. Older versions omit it.
+    /// The [`short_sha256`] the uploaded object. Older versions omit it.
     #[serde(default, rename = "sum", skip_serializing_if = "Option::is_none")]
     pub sha256: Option<String>,
     /// The problem that the last scrub found.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub loss: Option<Loss>,
+    pub loss: Option<ObjectLoss>,
     /// Whether the pack has a corruption marker that a later scrub disproved.
     #[serde(default, rename = "whole", skip_serializing_if = "is_false")]
     pub is_whole: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NeedsOfCopy {
+pub struct BackupPackRanges {
     /// The name of the manifest, relative to `ROOT`.
     pub manifest: String,
     /// Inclusive ranges of pack indexes.
@@ -94,7 +96,7 @@ pub struct NeedsOfCopy {
     /// The size of the manifest. Older versions omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bytes: Option<u64>,
-    /// The [`sum_of`] the manifest.
+    /// The [`short_sha256`] the manifest.
     #[serde(default, rename = "sum", skip_serializing_if = "Option::is_none")]
     pub sha256: Option<String>,
     /// Whether a scrub found the manifest to be corrupt.
@@ -107,36 +109,36 @@ fn is_false(value: &bool) -> bool {
     !value
 }
 
-/// The size of an object, and the [`sum_of`] its content.
+/// The size of an object, and the [`short_sha256`] its content.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Sum {
+pub struct ObjectChecksum {
     pub bytes: u64,
     pub sha256: String,
 }
 
 /// Returns a truncated SHA-256 in hex. It detects corruption, but not forgery.
 #[must_use]
-pub fn sum_of(object: &[u8]) -> String {
-    short_sum(&hex(digest(&SHA256, object).as_ref()))
+pub fn short_sha256(object: &[u8]) -> String {
+    truncate_sha256(&hex(digest(&SHA256, object).as_ref()))
 }
 
-/// Truncates a SHA-256 in hex like [`sum_of`].
+/// Truncates a SHA-256 in hex like [`short_sha256`].
 #[must_use]
-pub fn short_sum(sha256: &str) -> String {
+pub fn truncate_sha256(sha256: &str) -> String {
     sha256.chars().take(16).collect()
 }
 
-impl Needs {
+impl PackReferences {
     /// Returns the names and known checksums of a backup's packs and manifest.
     #[must_use]
-    pub fn sums(&self, manifest: &str) -> Vec<(String, Sum)> {
+    pub fn checksums(&self, manifest: &str) -> Vec<(String, ObjectChecksum)> {
         let copy = self.copies.iter().find(|copy| copy.manifest == manifest);
         let own = copy.and_then(|copy| Some((manifest, copy.bytes?, copy.sha256.clone()?)));
-        let packs = self.of(manifest).unwrap_or_default().into_iter();
+        let packs = self.packs_for(manifest).unwrap_or_default().into_iter();
         let packs =
             packs.filter_map(|pack| Some((pack.key.as_str(), pack.bytes, pack.sha256.clone()?)));
         let all = packs.chain(own);
-        all.map(|(key, bytes, sha256)| (key.to_string(), Sum { bytes, sha256 }))
+        all.map(|(key, bytes, sha256)| (key.to_string(), ObjectChecksum { bytes, sha256 }))
             .collect()
     }
 
@@ -144,12 +146,12 @@ impl Needs {
     #[must_use]
     pub fn new(
         read_at: Option<Timestamp>,
-        packs: BTreeMap<u32, NeededPack>,
-        copies: impl Iterator<Item = NeedsOfCopy>,
+        packs: BTreeMap<u32, ReferencedPack>,
+        copies: impl Iterator<Item = BackupPackRanges>,
     ) -> Self {
         let numbers: Vec<u32> = packs.keys().copied().collect();
         let index = |number: u32| numbers.partition_point(|other| *other < number) as u32;
-        let copies = copies.map(|copy| NeedsOfCopy {
+        let copies = copies.map(|copy| BackupPackRanges {
             packs: copy
                 .packs
                 .iter()
@@ -157,7 +159,7 @@ impl Needs {
                 .collect(),
             ..copy
         });
-        Needs {
+        PackReferences {
             version: VERSION,
             read_at,
             copies: copies.collect(),
@@ -170,23 +172,23 @@ impl Needs {
     /// Returns whether the size alone shows a manifest to be corrupt. Only later backups record its
     /// size, but an interrupted `cp` leaves an empty file.
     #[must_use]
-    pub fn is_cut_off(bytes: u64) -> bool {
+    pub fn is_truncated(bytes: u64) -> bool {
         bytes == 0
     }
 
     /// Returns whether a manifest of this size is known to be corrupt.
     #[must_use]
-    pub fn is_damaged(&self, manifest: &str, bytes: u64) -> bool {
+    pub fn is_manifest_corrupt(&self, manifest: &str, bytes: u64) -> bool {
         let mut copies = self.copies.iter();
         let copy = copies.find(|copy| copy.manifest == manifest);
-        Needs::is_cut_off(bytes)
+        PackReferences::is_truncated(bytes)
             || copy
                 .is_some_and(|copy| copy.is_damaged || copy.bytes.is_some_and(|sent| sent != bytes))
     }
 
     /// Returns the packs that a backup references, or `None` if they are unknown.
     #[must_use]
-    pub fn of(&self, manifest: &str) -> Option<Vec<&NeededPack>> {
+    pub fn packs_for(&self, manifest: &str) -> Option<Vec<&ReferencedPack>> {
         let copy = self.copies.iter().find(|copy| copy.manifest == manifest)?;
         let mut needed = Vec::new();
         for (first, last) in &copy.packs {
@@ -202,15 +204,15 @@ impl Needs {
 
     /// Returns `None` if the JSON is invalid or has another format version.
     #[must_use]
-    pub fn read(json: &[u8]) -> Option<Self> {
-        let needs: Needs = serde_json::from_slice(json).ok()?;
+    pub fn from_json(json: &[u8]) -> Option<Self> {
+        let needs: PackReferences = serde_json::from_slice(json).ok()?;
         (needs.version == VERSION).then_some(needs)
     }
 }
 
 /// Collapses sorted numbers into inclusive ranges.
 #[must_use]
-pub fn rows(numbers: impl IntoIterator<Item = u32>) -> Vec<(u32, u32)> {
+pub fn to_ranges(numbers: impl IntoIterator<Item = u32>) -> Vec<(u32, u32)> {
     let mut rows: Vec<(u32, u32)> = Vec::new();
     for number in numbers {
         match rows.last_mut() {
@@ -225,8 +227,8 @@ pub fn rows(numbers: impl IntoIterator<Item = u32>) -> Vec<(u32, u32)> {
 mod tests {
     use super::*;
 
-    fn pack(number: u32) -> (u32, NeededPack) {
-        let pack = NeededPack {
+    fn pack(number: u32) -> (u32, ReferencedPack) {
+        let pack = ReferencedPack {
             key: format!("pack {number}"),
             bytes: 1,
             seen_at: None,
@@ -238,49 +240,57 @@ mod tests {
     }
 
     #[test]
-    fn each_copy_names_the_packs_that_it_needs() {
+    fn references_round_trip() {
         let packs = [3, 4, 7, 8].map(pack).into();
-        let all = [("a", rows([3, 4, 7])), ("b", rows([8]))];
-        let copies = all.into_iter().map(|(name, packs)| NeedsOfCopy {
+        let all = [("a", to_ranges([3, 4, 7])), ("b", to_ranges([8]))];
+        let copies = all.into_iter().map(|(name, packs)| BackupPackRanges {
             manifest: name.into(),
             packs,
             bytes: Some(7),
             sha256: None,
             is_damaged: name == "b",
         });
-        let needs = Needs::new(None, packs, copies);
-        let needs = Needs::read(&serde_json::to_vec(&needs).unwrap()).unwrap();
+        let needs = PackReferences::new(None, packs, copies);
+        let needs = PackReferences::from_json(&serde_json::to_vec(&needs).unwrap()).unwrap();
         let of = |manifest| {
-            let needed = needs.of(manifest)?.into_iter();
+            let needed = needs.packs_for(manifest)?.into_iter();
             Some(needed.map(|pack| pack.key.as_str()).collect::<Vec<_>>())
         };
         assert_eq!(of("a").unwrap(), ["pack 3", "pack 4", "pack 7"]);
         assert_eq!(of("b").unwrap(), ["pack 8"]);
         assert_eq!(of("c"), None);
-        assert!(!needs.is_damaged("a", 7) && needs.is_damaged("a", 6));
-        assert!(needs.is_damaged("b", 7) && !needs.is_damaged("c", 7));
+        assert!(!needs.is_manifest_corrupt("a", 7) && needs.is_manifest_corrupt("a", 6));
+        assert!(needs.is_manifest_corrupt("b", 7) && !needs.is_manifest_corrupt("c", 7));
     }
 
     #[test]
-    fn what_somebody_else_has_written_takes_no_unusual_time_or_memory() {
+    fn untrusted_ranges_are_bounded() {
         let rows = vec!["[0,0]"; 100_000].join(",");
         for rows in [rows.as_str(), "[1,0]", "[0,4294967295]"] {
             let json = format!(
                 r#"{{"version":1,"packs":[{{"key":"p","bytes":1}}],"copies":[{{"manifest":"a","packs":[{rows}]}}]}}"#
             );
-            let needs = Needs::read(json.as_bytes()).unwrap();
-            assert!(needs.of("a").is_none_or(|needed| needed.is_empty()));
+            let needs = PackReferences::from_json(json.as_bytes()).unwrap();
+            assert!(needs.packs_for("a").is_none_or(|needed| needed.is_empty()));
         }
     }
 
     #[test]
-    fn what_is_beside_an_object_goes_with_it() {
+    fn companion_name_resolves_to_its_object() {
         let object = "lifeboat1/h/data/0000000000000001/n-0000000000000002/20270102T150405Z/0000000000000003.age";
-        for beside in Beside::ALL {
+        for beside in CompanionObject::ALL {
             let name = beside.name(object);
-            assert!(name.parse::<Key>().is_err(), "older readers ignore it");
-            assert_eq!(Beside::of(&name).unwrap().to_string(), object);
+            assert!(
+                name.parse::<OffsiteKey>().is_err(),
+                "older readers ignore it"
+            );
+            assert_eq!(
+                CompanionObject::parse_any_subject(&name)
+                    .unwrap()
+                    .to_string(),
+                object
+            );
         }
-        assert_eq!(Beside::of(object), None);
+        assert_eq!(CompanionObject::parse_any_subject(object), None);
     }
 }

@@ -1,23 +1,23 @@
 //! Decides from their names which objects can be deleted.
 
-use crate::format::object_key::{Holder, Key, Kind};
+use crate::format::object_key::{Lineage, OffsiteKey, OffsiteObjectKind};
 use jiff::{SignedDuration, Timestamp};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 /// Time for a restore in progress to finish.
 const GRACE: SignedDuration = SignedDuration::from_hours(24);
 /// An active node uploads at least once in this period.
-const MONTH: SignedDuration = SignedDuration::from_hours(32 * 24);
+const MAX_UPLOAD_GAP: SignedDuration = SignedDuration::from_hours(32 * 24);
 /// The possible last backup of a lost cluster is retained as long as that of a previous cluster.
-const YEAR: SignedDuration = SignedDuration::from_hours(400 * 24);
+const LINEAGE_END_RETENTION: SignedDuration = SignedDuration::from_hours(400 * 24);
 /// The limit is per node. A node that keeps losing its state starts a lineage with every upload.
-const MOST_ENDS: usize = 16;
+const MAX_LINEAGE_ENDS: usize = 16;
 
 /// Returns the creation time of a manifest's backup, formatted as a backup name.
-type Made<'m> = dyn Fn(&Key) -> String + 'm;
+type CreationTimeFn<'m> = dyn Fn(&OffsiteKey) -> String + 'm;
 
 /// The packs that a backup references.
-pub struct Needed {
+pub struct RequiredPacks {
     pub packs: BTreeSet<String>,
     /// Whether one of the packs or the manifest is missing or corrupt.
     pub is_broken: bool,
@@ -25,15 +25,19 @@ pub struct Needed {
 
 /// Returns the nodes that still upload, per cluster ID. Activity under another ID does not count:
 /// that cluster may be a restored one, or merely use the same node names.
-fn nodes_at_work<'k>(keys: &'k [Key], made: &Made<'_>, now: Timestamp) -> BTreeSet<(u64, &'k str)> {
+fn active_nodes<'k>(
+    keys: &'k [OffsiteKey],
+    made: &CreationTimeFn<'_>,
+    now: Timestamp,
+) -> BTreeSet<(u64, &'k str)> {
     // A backup dated in the future is no sign of activity.
-    let tomorrow = day(now.checked_add(GRACE).unwrap_or(Timestamp::MAX));
-    let a_month_ago = day(now.checked_sub(MONTH).unwrap_or(Timestamp::MIN));
+    let tomorrow = format_name_time(now.checked_add(GRACE).unwrap_or(Timestamp::MAX));
+    let a_month_ago = format_name_time(now.checked_sub(MAX_UPLOAD_GAP).unwrap_or(Timestamp::MIN));
     let is_recent = |backup: &String| (&a_month_ago..=&tomorrow).contains(&backup);
     let mut newest: BTreeMap<_, (String, Timestamp)> = BTreeMap::new();
     for key in keys.iter().filter(|key| key.is_manifest()) {
         // The final backup of a previous cluster is uploaded by its successor.
-        if key.is_last_of_former() {
+        if key.is_final_backup() {
             continue;
         }
         let copy = (made(key), key.expires);
@@ -46,7 +50,7 @@ fn nodes_at_work<'k>(keys: &'k [Key], made: &Made<'_>, now: Timestamp) -> BTreeS
     newest.into_keys().collect()
 }
 
-fn day(time: Timestamp) -> String {
+fn format_name_time(time: Timestamp) -> String {
     time.strftime("%Y-%m-%d_%H%M%S").to_string()
 }
 
@@ -56,35 +60,38 @@ fn day(time: Timestamp) -> String {
 /// Unless `forget` is set, an inactive node keeps its expired backups: they may be all that is left
 /// of a cluster.
 #[must_use]
-pub fn removable<'k>(
-    keys: &'k [Key],
-    made: &Made<'_>,
-    needed: &dyn Fn(&Key) -> Option<Needed>,
+pub fn prunable_objects<'k>(
+    keys: &'k [OffsiteKey],
+    made: &CreationTimeFn<'_>,
+    needed: &dyn Fn(&OffsiteKey) -> Option<RequiredPacks>,
     now: Timestamp,
     forget: bool,
-) -> Vec<&'k Key> {
-    let at_work = nodes_at_work(keys, made, now);
-    let is_active = |key: &Key| at_work.contains(&node(key));
-    let is_expired = |key: &Key| now.duration_since(key.expires) > GRACE;
-    let since = day(now.checked_sub(YEAR).unwrap_or(Timestamp::MIN));
+) -> Vec<&'k OffsiteKey> {
+    let at_work = active_nodes(keys, made, now);
+    let is_active = |key: &OffsiteKey| at_work.contains(&node(key));
+    let is_expired = |key: &OffsiteKey| now.duration_since(key.expires) > GRACE;
+    let since = format_name_time(
+        now.checked_sub(LINEAGE_END_RETENTION)
+            .unwrap_or(Timestamp::MIN),
+    );
     let mut lost = ends_of_lineages(keys, made, &since);
-    lost.extend(last_of_lost(keys.iter()));
-    let mut manifests: HashMap<&Holder, Vec<&Key>> = HashMap::new();
+    lost.extend(last_backups_of_lost_clusters(keys.iter()));
+    let mut manifests: HashMap<&Lineage, Vec<&OffsiteKey>> = HashMap::new();
     for key in keys.iter().filter(|key| key.is_manifest()) {
         manifests.entry(&key.holder).or_default().push(key);
     }
     // An unexpired backup references no expired packs.
     manifests.retain(|_, all| !forget && all.iter().any(|key| is_active(key) && is_expired(key)));
     let staying = manifests.into_iter().filter_map(|(holder, all)| {
-        Some((holder, last_and_last_whole(lost.get(holder)?, all, needed)))
+        Some((holder, last_and_last_intact(lost.get(holder)?, all, needed)))
     });
     let staying: HashMap<_, _> = staying.collect();
     // Retain the last backup of a rebuilt cluster, with all packs that it may reference.
-    let is_last = |key: &Key| {
+    let is_last = |key: &OffsiteKey| {
         let mut copies = staying.get(&key.holder).into_iter().flatten();
         copies.any(|(last, needed)| match needed {
             _ if key.is_manifest() => *last == key,
-            Some(needed) => needed.packs.contains(&key.short()),
+            Some(needed) => needed.packs.contains(&key.relative_name()),
             None => key.expires >= last.expires,
         })
     };
@@ -96,14 +103,15 @@ pub fn removable<'k>(
 
 /// Returns the last backup of a lineage and, if it is broken, the last intact one. Both are
 /// retained, because any writer can mark an object as corrupt.
-fn last_and_last_whole<'k>(
-    last: &'k Key,
-    mut manifests: Vec<&'k Key>,
-    needed: &dyn Fn(&Key) -> Option<Needed>,
-) -> Vec<(&'k Key, Option<Needed>)> {
+fn last_and_last_intact<'k>(
+    last: &'k OffsiteKey,
+    mut manifests: Vec<&'k OffsiteKey>,
+    needed: &dyn Fn(&OffsiteKey) -> Option<RequiredPacks>,
+) -> Vec<(&'k OffsiteKey, Option<RequiredPacks>)> {
     /// Each try costs a request. A regularly pruned lineage has fewer backups.
     const TRIES: usize = 200;
-    let is_broken = |needed: &Option<Needed>| needed.as_ref().is_some_and(|one| one.is_broken);
+    let is_broken =
+        |needed: &Option<RequiredPacks>| needed.as_ref().is_some_and(|one| one.is_broken);
     let of_last = needed(last);
     if !is_broken(&of_last) {
         return vec![(last, of_last)];
@@ -121,14 +129,14 @@ fn last_and_last_whole<'k>(
 /// its state, or the cluster too. Names cannot tell: a restore can bump the revision, and another
 /// server can use the same names. So the backup is retained.
 fn ends_of_lineages<'k>(
-    keys: &'k [Key],
-    made: &Made<'_>,
+    keys: &'k [OffsiteKey],
+    made: &CreationTimeFn<'_>,
     since: &str,
-) -> HashMap<&'k Holder, &'k Key> {
-    let mut ends: HashMap<&Holder, (String, &String, &Key)> = HashMap::new();
+) -> HashMap<&'k Lineage, &'k OffsiteKey> {
+    let mut ends: HashMap<&Lineage, (String, &String, &OffsiteKey)> = HashMap::new();
     for key in keys {
-        if let Kind::Manifest { backup, .. } = &key.kind
-            && !key.is_last_of_former()
+        if let OffsiteObjectKind::Manifest { backup, .. } = &key.kind
+            && !key.is_final_backup()
         {
             let copy = (made(key), backup, key);
             let end = ends.entry(&key.holder).or_insert_with(|| copy.clone());
@@ -142,7 +150,7 @@ fn ends_of_lineages<'k>(
     newest_first.retain(|(_, _, key)| {
         let seen = of_node.entry(node(key)).or_default();
         *seen += 1;
-        *seen <= MOST_ENDS
+        *seen <= MAX_LINEAGE_ENDS
     });
     let ends = newest_first.into_iter();
     ends.map(|(_, _, key)| (&key.holder, key)).collect()
@@ -151,12 +159,14 @@ fn ends_of_lineages<'k>(
 /// Returns the last manifests of lost clusters, by lineage. A cluster counts as lost if its node
 /// started a new lineage at a lower revision. The new cluster's first backup shows this for a year.
 #[must_use]
-pub fn last_of_lost<'k>(keys: impl Iterator<Item = &'k Key>) -> HashMap<&'k Holder, &'k Key> {
-    type Copy<'k> = (&'k String, i64, &'k Key);
-    let mut lineages: BTreeMap<&Holder, (Copy<'_>, Copy<'_>)> = BTreeMap::new();
+pub fn last_backups_of_lost_clusters<'k>(
+    keys: impl Iterator<Item = &'k OffsiteKey>,
+) -> HashMap<&'k Lineage, &'k OffsiteKey> {
+    type Copy<'k> = (&'k String, i64, &'k OffsiteKey);
+    let mut lineages: BTreeMap<&Lineage, (Copy<'_>, Copy<'_>)> = BTreeMap::new();
     for key in keys {
-        if let Kind::Manifest { backup, revision } = &key.kind
-            && !key.is_last_of_former()
+        if let OffsiteObjectKind::Manifest { backup, revision } = &key.kind
+            && !key.is_final_backup()
         {
             let copy = (backup, *revision, key);
             let (first, last) = lineages.entry(&key.holder).or_insert((copy, copy));
@@ -174,24 +184,24 @@ pub fn last_of_lost<'k>(keys: impl Iterator<Item = &'k Key>) -> HashMap<&'k Hold
         .collect()
 }
 
-fn node(key: &Key) -> (u64, &str) {
+fn node(key: &OffsiteKey) -> (u64, &str) {
     (key.holder.cluster, &key.holder.node)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::format::object_key::{Holder, LineageId};
-    use crate::format::retention::Class;
+    use crate::format::object_key::{Lineage, LineageId};
+    use crate::format::retention::RetentionClass;
 
     const HOUR: SignedDuration = SignedDuration::from_hours(1);
 
-    fn manifest(node: &str, lineage: u64, backup: &str, expires: Timestamp) -> Key {
-        Key {
-            class: Class::Hour,
-            holder: Holder::of(1, node, LineageId(lineage)),
+    fn manifest(node: &str, lineage: u64, backup: &str, expires: Timestamp) -> OffsiteKey {
+        OffsiteKey {
+            class: RetentionClass::Hour,
+            holder: Lineage::new(1, node, LineageId(lineage)),
             expires,
-            kind: Kind::Manifest {
+            kind: OffsiteObjectKind::Manifest {
                 backup: backup.into(),
                 revision: 1,
             },
@@ -199,24 +209,24 @@ mod tests {
         }
     }
 
-    fn name(key: &Key) -> String {
+    fn name(key: &OffsiteKey) -> String {
         match &key.kind {
-            Kind::Manifest { backup, .. } => backup.clone(),
-            Kind::Pack { .. } => String::new(),
+            OffsiteObjectKind::Manifest { backup, .. } => backup.clone(),
+            OffsiteObjectKind::Pack { .. } => String::new(),
         }
     }
 
     fn removed<'k>(
-        keys: &'k [Key],
-        needed: &dyn Fn(&Key) -> Option<Needed>,
+        keys: &'k [OffsiteKey],
+        needed: &dyn Fn(&OffsiteKey) -> Option<RequiredPacks>,
         now: Timestamp,
         forget: bool,
-    ) -> Vec<&'k Key> {
-        removable(keys, &name, needed, now, forget)
+    ) -> Vec<&'k OffsiteKey> {
+        prunable_objects(keys, &name, needed, now, forget)
     }
 
     #[test]
-    fn the_last_copies_of_a_dead_node_stay_for_ever() {
+    fn inactive_node_keeps_its_backups() {
         let now: Timestamp = "2026-11-22T00:00:00Z".parse().unwrap();
         let old = now - 100 * HOUR;
         let keys = [
@@ -237,8 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_copy_from_before_a_disaster_stays_though_the_restored_cluster_has_a_higher_revision()
-     {
+    fn last_backup_survives_restore_with_revision_bump() {
         let now: Timestamp = "2026-11-22T00:00:00Z".parse().unwrap();
         let old = now - 100 * HOUR;
         let mut keys = vec![
@@ -246,7 +255,7 @@ mod tests {
             manifest("node", 1, "2026-11-17_010000", old + HOUR),
             manifest("node", 2, "2026-11-21_000000", now + HOUR),
         ];
-        if let Kind::Manifest { revision, .. } = &mut keys[2].kind {
+        if let OffsiteObjectKind::Manifest { revision, .. } = &mut keys[2].kind {
             *revision = 1_000_000_000;
         }
         assert_eq!(removed(&keys, &|_| None, now, false), [&keys[0]]);
@@ -270,19 +279,19 @@ mod tests {
     }
 
     #[test]
-    fn the_last_copy_of_a_cluster_stays_though_another_one_has_its_names() {
+    fn last_backup_survives_reuse_of_names() {
         let now: Timestamp = "2026-11-22T00:00:00Z".parse().unwrap();
         let of = |lineage, backup: &str, revision, expires| {
             let mut key = manifest("node", lineage, backup, expires);
-            key.kind = Kind::Manifest {
+            key.kind = OffsiteObjectKind::Manifest {
                 backup: backup.into(),
                 revision,
             };
             key
         };
         let old = now - 100 * HOUR;
-        let pack = |expires| Key {
-            kind: Kind::Pack { id: 1 },
+        let pack = |expires| OffsiteKey {
+            kind: OffsiteObjectKind::Pack { id: 1 },
             ..manifest("node", 1, "", expires)
         };
         let keys = [
@@ -298,11 +307,11 @@ mod tests {
     }
 
     #[test]
-    fn of_a_node_that_began_again_only_the_packs_of_the_last_copy_stay() {
+    fn ended_lineage_keeps_only_referenced_packs() {
         let now: Timestamp = "2026-11-22T00:00:00Z".parse().unwrap();
         let old = now - 100 * HOUR;
-        let pack = |id| Key {
-            kind: Kind::Pack { id },
+        let pack = |id| OffsiteKey {
+            kind: OffsiteObjectKind::Pack { id },
             ..manifest("node", 1, "", old + HOUR)
         };
         let keys = [
@@ -311,10 +320,10 @@ mod tests {
             pack(2),
             manifest("node", 2, "2026-11-21_000000", now + HOUR),
         ];
-        let needed = |last: &Key| {
+        let needed = |last: &OffsiteKey| {
             assert_eq!(last, &keys[0]);
-            Some(Needed {
-                packs: BTreeSet::from([keys[2].short()]),
+            Some(RequiredPacks {
+                packs: BTreeSet::from([keys[2].relative_name()]),
                 is_broken: false,
             })
         };
@@ -324,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_that_stays_for_a_year_does_not_let_the_others_of_a_dead_node_go() {
+    fn long_lived_backup_does_not_keep_node_active() {
         let made: Timestamp = "2026-11-22T00:00:00Z".parse().unwrap();
         let keys = [
             manifest("dead", 1, "2026-11-20_000000", made + 100 * HOUR),
@@ -339,34 +348,36 @@ mod tests {
     }
 
     #[test]
-    fn the_copies_from_before_a_disaster_stay_though_the_next_cluster_has_sent_the_last_one_again()
-    {
+    fn final_backup_does_not_keep_node_active() {
         let now: Timestamp = "2026-11-22T00:00:00Z".parse().unwrap();
         let expired = now - 100 * HOUR;
-        let holder = |lineage| Holder::of(1, "node", lineage);
-        let former = LineageId::of_former(1, "node", "2026-11-20_000000", "");
+        let holder = |lineage| Lineage::new(1, "node", lineage);
+        let former = LineageId::for_final_backup(1, "node", "2026-11-20_000000", "");
         let mut last = manifest("node", 1, "2026-11-20_000000", now + 9000 * HOUR);
         last.holder = holder(former);
-        last.class = Class::Month;
-        assert!(last.is_last_of_former());
+        last.class = RetentionClass::Month;
+        assert!(last.is_final_backup());
         let keys = [manifest("node", 1, "2026-11-10_000000", expired), last];
         assert!(removed(&keys, &|_| None, now, false).is_empty());
     }
 
     #[test]
-    fn a_node_whose_clock_was_ahead_still_lets_its_old_copies_go() {
+    fn clock_ahead_does_not_prevent_pruning() {
         let now: Timestamp = "2026-11-22T00:00:00Z".parse().unwrap();
         let keys = [
             manifest("node", 1, "2027-02-01_000000", now - 100 * HOUR),
             manifest("node", 1, "2027-02-02_000000", now + HOUR),
         ];
         assert!(removed(&keys, &|_| None, now, false).is_empty());
-        let made = |_: &Key| "2026-11-21_000000".to_string();
-        assert_eq!(removable(&keys, &made, &|_| None, now, false), [&keys[0]]);
+        let made = |_: &OffsiteKey| "2026-11-21_000000".to_string();
+        assert_eq!(
+            prunable_objects(&keys, &made, &|_| None, now, false),
+            [&keys[0]]
+        );
     }
 
     #[test]
-    fn a_lost_cluster_keeps_its_copies_though_another_one_has_a_node_of_the_same_name() {
+    fn same_node_name_in_other_cluster_does_not_prune() {
         let now: Timestamp = "2026-11-22T00:00:00Z".parse().unwrap();
         let old = now - 100 * HOUR;
         let mut other = manifest("master-0", 2, "2026-11-21_000000", now + HOUR);
@@ -380,11 +391,11 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_has_only_lost_its_state_has_no_former_cluster() {
+    fn lost_state_is_not_a_lost_cluster() {
         let now: Timestamp = "2026-11-22T00:00:00Z".parse().unwrap();
         let of = |lineage, backup: &str, revision| {
             let mut key = manifest("node", lineage, backup, now);
-            key.kind = Kind::Manifest {
+            key.kind = OffsiteObjectKind::Manifest {
                 backup: backup.into(),
                 revision,
             };
@@ -397,7 +408,7 @@ mod tests {
                 of(other, "2026-11-01_000000", 2),
                 of(other, "2026-11-09_000000", 6),
             ];
-            assert!(last_of_lost(keys.iter()).is_empty());
+            assert!(last_backups_of_lost_clusters(keys.iter()).is_empty());
         }
     }
 }

@@ -1,15 +1,15 @@
 //! Assigns off-site backups to incarnations by metadata alone, because their data is not local.
 
-use crate::catalog::cluster_backups::{TOGETHER, has_one_history};
-use crate::download::backup::Copy;
+use crate::catalog::cluster_backups::{GROUP_WINDOW, can_share_history};
+use crate::download::backup::OffsiteBackup;
 use crate::format::LineageId;
-use policy::incarnation::{Past, set_lives};
-use policy::metadata::Record;
-use policy::retention::rules::{Candidate, RecordedIncarnation};
-use repository::directory::candidate_of;
+use policy::incarnation::{HistoryComparison, assign_incarnations};
+use policy::metadata::BackupMetadata;
+use policy::retention::rules::{BackupCandidate, RecordedIncarnation};
+use repository::directory::candidate_from_metadata;
 use std::collections::BTreeMap;
 
-pub(crate) fn is_other_cluster(one: &Record, other: &Record) -> bool {
+pub(crate) fn is_other_cluster(one: &BackupMetadata, other: &BackupMetadata) -> bool {
     let known = one.cluster.as_ref().zip(other.cluster.as_ref());
     known.is_some_and(|(one, other)| one.uid != other.uid)
 }
@@ -18,10 +18,10 @@ pub(crate) fn is_other_cluster(one: &Record, other: &Record) -> bool {
 /// revision, and a later backup covers its history. Other backups show how long an incarnation
 /// lasted, or that a node was rolled back.
 pub(crate) fn is_superseded<'c>(
-    end: &(&Copy, Record),
-    mut all: impl Iterator<Item = &'c (&'c Copy, Record)> + Clone,
+    end: &(&OffsiteBackup, BackupMetadata),
+    mut all: impl Iterator<Item = &'c (&'c OffsiteBackup, BackupMetadata)> + Clone,
 ) -> bool {
-    let has_gone_on = |(later, record): &(&Copy, Record)| {
+    let has_gone_on = |(later, record): &(&OffsiteBackup, BackupMetadata)| {
         later.key.holder.node == end.0.key.holder.node
             && later.made > end.0.made
             && record.snapshot.reached_revision() >= end.1.snapshot.reached_revision()
@@ -31,7 +31,10 @@ pub(crate) fn is_superseded<'c>(
 
 /// Returns whether `by` contains the whole history of the earlier backup: its incarnation began
 /// before that backup, and its revision is at least as high.
-fn is_covered((copy, record): &(&Copy, Record), by: &(&Copy, Record)) -> bool {
+fn is_covered(
+    (copy, record): &(&OffsiteBackup, BackupMetadata),
+    by: &(&OffsiteBackup, BackupMetadata),
+) -> bool {
     let (later, of_later) = by;
     of_later
         .life
@@ -44,20 +47,27 @@ fn is_covered((copy, record): &(&Copy, Record), by: &(&Copy, Record)) -> bool {
 }
 
 /// Converts backups to a repository's candidates, and assigns their incarnations.
-pub(crate) fn candidates(known: &[(&Copy, Record)]) -> Vec<Candidate> {
+pub(crate) fn to_candidates(known: &[(&OffsiteBackup, BackupMetadata)]) -> Vec<BackupCandidate> {
     let mut oldest_first: Vec<_> = known.iter().collect();
     oldest_first.sort_by_key(|(copy, _)| (&copy.made, &copy.backup, &copy.key));
     let newest = oldest_first.last().map(|(copy, _)| &copy.key.holder);
     // For each node: its last backup, that backup's revision, and its incarnation as recorded and
     // as named here.
-    let mut seen: BTreeMap<&str, (&Copy, i64, RecordedIncarnation, RecordedIncarnation)> =
-        BTreeMap::new();
+    let mut seen: BTreeMap<
+        &str,
+        (
+            &OffsiteBackup,
+            i64,
+            RecordedIncarnation,
+            RecordedIncarnation,
+        ),
+    > = BTreeMap::new();
     let candidates = (1..).zip(oldest_first).map(|(sequence, (copy, record))| {
-        let name = copy.key.short();
-        let known = candidate_of(&name, record);
+        let name = copy.key.relative_name();
+        let known = candidate_from_metadata(&name, record);
         // A node that lost its backup disk names the incarnation anew. Such a name therefore only
         // shows how long the incarnation has lasted.
-        let has_records = copy.key.is_last_of_former() || newest == Some(&copy.key.holder);
+        let has_records = copy.key.is_final_backup() || newest == Some(&copy.key.holder);
         let LineageId(lineage) = copy.key.holder.lineage;
         let recorded_life = known.recorded_life.map(|recorded| {
             let named = RecordedIncarnation {
@@ -85,32 +95,32 @@ pub(crate) fn candidates(known: &[(&Copy, Record)]) -> Vec<Candidate> {
             seen.insert(node, (copy, known.revision, recorded, life.clone()));
             life
         });
-        Candidate {
+        BackupCandidate {
             sequence,
             recorded_life,
             ..known
         }
     });
     let mut candidates: Vec<_> = candidates.collect();
-    set_lives(&mut candidates, &compared);
+    assign_incarnations(&mut candidates, &compare_histories);
     candidates
 }
 
 /// Compares two backups without their data: by cluster UID, then by revision.
-fn compared(newer: &Candidate, older: &Candidate) -> Past {
+fn compare_histories(newer: &BackupCandidate, older: &BackupCandidate) -> HistoryComparison {
     let uids = newer.cluster_uid.as_ref().zip(older.cluster_uid.as_ref());
     if uids.is_some_and(|(newer, older)| newer != older) {
-        return Past::Different;
+        return HistoryComparison::Different;
     }
     // This holds however many keys were deleted. A restore would show in the Raft index.
     if uids.is_some() && newer.revision >= older.revision {
-        return Past::Same;
+        return HistoryComparison::Same;
     }
     let apart = newer.started_at.duration_since(older.started_at).abs();
-    let are_together = newer.member_id != older.member_id && apart <= TOGETHER;
-    match are_together && has_one_history(newer.revision, older.revision) {
-        true => Past::Same,
-        false => Past::Gone,
+    let are_together = newer.member_id != older.member_id && apart <= GROUP_WINDOW;
+    match are_together && can_share_history(newer.revision, older.revision) {
+        true => HistoryComparison::Same,
+        false => HistoryComparison::Gone,
     }
 }
 
@@ -126,7 +136,7 @@ mod tests {
         );
         let copies = copies(all);
         let known = copies.iter().map(|copy| {
-            let mut record = Record::from_json(released).unwrap();
+            let mut record = BackupMetadata::from_json(released).unwrap();
             record.snapshot.revision = copy.revision;
             record.life = Some("2026-01-01_000000".into());
             (copy, record)
@@ -137,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_copy_whose_own_node_has_come_further_is_left_out() {
+    fn backup_is_superseded_only_if_its_node_advanced() {
         assert_eq!(
             superseded(&[("c", 1, 9, 300), ("a", 1, 8, 299), ("c", 1, 2, 100)]),
             [100]
@@ -148,8 +158,8 @@ mod tests {
     }
 
     #[test]
-    fn the_members_of_a_lost_cluster_are_not_those_of_the_next_one_a_minute_later() {
-        let backup = |member: &str, revision| Candidate {
+    fn quickly_rebuilt_cluster_has_a_different_history() {
+        let backup = |member: &str, revision| BackupCandidate {
             name: String::new(),
             sequence: 1,
             origin: String::new(),
@@ -167,8 +177,8 @@ mod tests {
             held: false,
             disk_bytes: 0,
         };
-        let compared = |newer, older| compared(&backup("a", newer), &backup("b", older));
-        assert_eq!(compared(300, 301), Past::Same);
-        assert_eq!(compared(6, 301), Past::Gone);
+        let compared = |newer, older| compare_histories(&backup("a", newer), &backup("b", older));
+        assert_eq!(compared(300, 301), HistoryComparison::Same);
+        assert_eq!(compared(6, 301), HistoryComparison::Gone);
     }
 }

@@ -1,40 +1,40 @@
 //! Resolves `latest` by the same rules as on a node, using the metadata in the manifests. Reads
 //! only the manifests that can distinguish incarnations.
 
-use crate::catalog::cluster_backups::TOGETHER;
-use crate::download::backup::{Copy, manifest};
+use crate::catalog::cluster_backups::GROUP_WINDOW;
+use crate::download::backup::{OffsiteBackup, load_manifest};
 use crate::download::error::FetchError;
 use crate::encryption::Identities;
-use crate::select::candidates::{candidates, is_other_cluster, is_superseded};
-use crate::select::stale_members::{without_behind, without_cut_off};
+use crate::select::candidates::{is_other_cluster, is_superseded, to_candidates};
+use crate::select::stale_members::{exclude_partitioned, exclude_stale};
 use crate::store::{Store, StoreError};
 use jiff::SignedDuration;
-use policy::metadata::Record;
-use policy::retention::rules::Candidate;
+use policy::metadata::BackupMetadata;
+use policy::retention::rules::BackupCandidate;
 use policy::selection;
 use policy::selection::is_settled;
-use repository::directory::time_of_name;
+use repository::directory::parse_backup_time;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Repeated loss of the upload state looks like many incarnations, so reads are limited.
-const MOST: usize = 16;
+const MAX_MANIFEST_READS: usize = 16;
 
 /// How many earlier manifests are tried in place of an unreadable one.
-const MOST_DAMAGED: usize = 5;
+const MAX_FALLBACK_MANIFESTS: usize = 5;
 
 /// A node that uploaded within this period is active.
-const AT_WORK: SignedDuration = SignedDuration::from_hours(25);
+const ACTIVE_WINDOW: SignedDuration = SignedDuration::from_hours(25);
 
 /// A server that uploaded within this period may be the one that was lost.
-const KNOWN: SignedDuration = SignedDuration::from_hours(32 * 24);
+const RECENT_WINDOW: SignedDuration = SignedDuration::from_hours(32 * 24);
 /// How many backups of each of two servers are compared.
-const MOST_COMPARED: usize = 100;
+const MAX_COMPARED_BACKUPS: usize = 100;
 
-pub struct Latest {
-    pub best: Copy,
+pub struct LatestOffsiteBackup {
+    pub best: OffsiteBackup,
     /// If the choice is ambiguous: `best`, and the newest backups of the other plausible
     /// incarnations. Otherwise empty.
-    pub possible: Vec<(Copy, Record)>,
+    pub possible: Vec<(OffsiteBackup, BackupMetadata)>,
     /// Whether the alternatives belong to clusters that ran concurrently.
     pub are_beside: bool,
     /// Errors for the manifests that were skipped as unreadable.
@@ -43,31 +43,31 @@ pub struct Latest {
 
 /// Resolves `latest` among the backups of one cluster and of those that it was restored from.
 /// `copies` must be newest first.
-pub fn latest(
+pub fn resolve_latest(
     store: &dyn Store,
-    copies: &[&Copy],
+    copies: &[&OffsiteBackup],
     identities: Option<&Identities>,
     signer: Option<&str>,
-) -> Result<Option<Latest>, FetchError> {
+) -> Result<Option<LatestOffsiteBackup>, FetchError> {
     let Some(newest) = copies.first() else {
         return Ok(None);
     };
-    let mut found = Latest {
-        best: Copy::clone(newest),
+    let mut found = LatestOffsiteBackup {
+        best: OffsiteBackup::clone(newest),
         possible: Vec::new(),
         are_beside: false,
         left_out: Vec::new(),
     };
-    let ends = ends_of_lives(copies);
-    let read = |copy: &Copy| -> Result<Record, FetchError> {
-        let head = manifest(store, &copy.key, identities, signer)?.head;
-        Record::from_json(head.record.as_bytes()).map_err(|source| FetchError::Record {
+    let ends = incarnation_ends(copies);
+    let read = |copy: &OffsiteBackup| -> Result<BackupMetadata, FetchError> {
+        let head = load_manifest(store, &copy.key, identities, signer)?.head;
+        BackupMetadata::from_json(head.record.as_bytes()).map_err(|source| FetchError::Record {
             name: copy.key.to_string(),
             source,
         })
     };
     let rivals = newest_of_other_nodes(copies);
-    let beside = beside(newest, copies);
+    let beside = find_concurrent_server(newest, copies);
     // If the newest backup is unreadable, its download reports why. Silently choosing an older one
     // would be surprising.
     let nothing_to_tell = ends.len() < 2 && rivals.is_empty() && beside.is_none();
@@ -92,7 +92,10 @@ pub fn latest(
         && let Ok(others) = read(other)
         && (is_other_history || is_other_cluster(&record, &others))
     {
-        found.possible = vec![(found.best.clone(), record), (Copy::clone(other), others)];
+        found.possible = vec![
+            (found.best.clone(), record),
+            (OffsiteBackup::clone(other), others),
+        ];
         found.are_beside = true;
         return Ok(Some(found));
     }
@@ -104,7 +107,10 @@ pub fn latest(
         if let Ok(other) = read(rival)
             && is_other_cluster(&record, &other)
         {
-            found.possible = vec![(found.best.clone(), record), (Copy::clone(rival), other)];
+            found.possible = vec![
+                (found.best.clone(), record),
+                (OffsiteBackup::clone(rival), other),
+            ];
             found.are_beside = true;
             return Ok(Some(found));
         }
@@ -112,7 +118,7 @@ pub fn latest(
     // A backup taken without quorum reveals a stale member immediately.
     let without_behind = || {
         let since = began.as_ref().filter(|_| !record.linearized)?;
-        let (ahead, others) = without_behind(copies, since, record.cluster.is_some())?;
+        let (ahead, others) = exclude_stale(copies, since, record.cluster.is_some())?;
         let ahead = read(ahead).ok()?;
         // Compaction can also lower the revision in the name.
         let is_restored =
@@ -120,34 +126,41 @@ pub fn latest(
         let has_more = ahead.snapshot.revision > record.snapshot.revision;
         (!is_other_cluster(&record, &ahead) && (is_restored || has_more)).then_some(others)
     };
-    if let Some(others) = without_cut_off(copies).or_else(without_behind) {
-        return latest(store, &others, identities, signer);
+    if let Some(others) = exclude_partitioned(copies).or_else(without_behind) {
+        return resolve_latest(store, &others, identities, signer);
     }
     let mut known = vec![(*newest, record)];
     // The metadata can name an incarnation that began before the node's state was rolled back.
-    let first = first_of_life(copies);
+    let first = first_of_incarnation(copies);
     let began_at = first.map_or(0, |first| first.revision);
     let first = first.filter(|first| *first != *newest);
     let first = first.and_then(|first| Some((first, read(first).ok()?)));
     // A restore with a revision bump does not show in the names.
     known.extend(first.filter(|(_, first)| began.is_none() || first.life == began));
-    let seems_settled = is_settled(&candidates(&known));
-    let can_be_meant = |end: &&Copy| {
-        let apart = time_of_name(&newest.made).zip(time_of_name(&end.made));
-        let is_old = apart.is_some_and(|(newest, end)| newest.duration_since(end) > KNOWN);
+    let seems_settled = is_settled(&to_candidates(&known));
+    let can_be_meant = |end: &&OffsiteBackup| {
+        let apart = parse_backup_time(&newest.made).zip(parse_backup_time(&end.made));
+        let is_old = apart.is_some_and(|(newest, end)| newest.duration_since(end) > RECENT_WINDOW);
         end != newest && !(seems_settled && is_old)
     };
     let mut of_ends = Vec::new();
-    for end in ends.into_iter().filter(can_be_meant).take(MOST) {
-        let is_earlier = |copy: &&&Copy| {
+    for end in ends
+        .into_iter()
+        .filter(can_be_meant)
+        .take(MAX_MANIFEST_READS)
+    {
+        let is_earlier = |copy: &&&OffsiteBackup| {
             let (one, other) = (&copy.key.holder, &end.key.holder);
             // The final backup of a previous cluster has its own lineage.
             let is_of_life = one == other
-                || end.key.is_last_of_former()
+                || end.key.is_final_backup()
                     && (one.cluster, &one.node) == (other.cluster, &other.node);
             is_of_life && copy.made <= end.made && copy.key != end.key
         };
-        let mut earlier = copies.iter().filter(is_earlier).take(MOST_DAMAGED);
+        let mut earlier = copies
+            .iter()
+            .filter(is_earlier)
+            .take(MAX_FALLBACK_MANIFESTS);
         match read(end) {
             Ok(record) => of_ends.push((end, record)),
             Err(FetchError::Store(error))
@@ -164,17 +177,18 @@ pub fn latest(
             }
         }
     }
-    let is_of_its_own = |end: &&(&Copy, Record)| !is_superseded(end, known.iter().chain(&of_ends));
+    let is_of_its_own =
+        |end: &&(&OffsiteBackup, BackupMetadata)| !is_superseded(end, known.iter().chain(&of_ends));
     let of_their_own: Vec<_> = of_ends.iter().filter(is_of_its_own).cloned().collect();
     known.extend(of_their_own);
-    let candidates = candidates(&known);
+    let candidates = to_candidates(&known);
     let is_settled = is_settled(&candidates);
-    let named = |wanted: &Candidate| {
+    let named = |wanted: &BackupCandidate| {
         let mut known = known.iter();
-        let (copy, record) = known.find(|(copy, _)| copy.key.short() == wanted.name)?;
-        Some((Copy::clone(copy), record.clone()))
+        let (copy, record) = known.find(|(copy, _)| copy.key.relative_name() == wanted.name)?;
+        Some((OffsiteBackup::clone(copy), record.clone()))
     };
-    let latest = selection::latest(&candidates, |one| one.cluster_uid.clone());
+    let latest = selection::select_latest(&candidates, |one| one.cluster_uid.clone());
     let Some(latest) = latest else {
         return Ok(Some(found));
     };
@@ -183,7 +197,7 @@ pub fn latest(
     let best = match is_settled {
         true => known
             .first()
-            .map(|(copy, record)| (Copy::clone(copy), record.clone())),
+            .map(|(copy, record)| (OffsiteBackup::clone(copy), record.clone())),
         false => named(latest.best),
     };
     if let Some(best) = best {
@@ -199,55 +213,64 @@ pub fn latest(
 
 /// Returns the newest backup of another server that uploads concurrently under the same names as
 /// `newest`, and whether the revisions show separate histories.
-fn beside<'c>(newest: &Copy, copies: &[&'c Copy]) -> Option<(&'c Copy, bool)> {
+fn find_concurrent_server<'c>(
+    newest: &OffsiteBackup,
+    copies: &[&'c OffsiteBackup],
+) -> Option<(&'c OffsiteBackup, bool)> {
     let of_node = copies.iter().filter(|copy| {
-        copy.key.holder.node == newest.key.holder.node && !copy.key.is_last_of_former()
+        copy.key.holder.node == newest.key.holder.node && !copy.key.is_final_backup()
     });
-    let is_own = |copy: &Copy| copy.key.holder == newest.key.holder;
+    let is_own = |copy: &OffsiteBackup| copy.key.holder == newest.key.holder;
     let of_node = of_node.filter(|copy| copy.key.holder.cluster == newest.key.holder.cluster);
     let first = of_node.clone().rfind(|copy| is_own(copy))?;
-    let now = time_of_name(&newest.made)?;
+    let now = parse_backup_time(&newest.made)?;
     let other = of_node.clone().find(|copy| {
-        let is_known =
-            time_of_name(&copy.made).is_some_and(|made| now.duration_since(made) <= KNOWN);
+        let is_known = parse_backup_time(&copy.made)
+            .is_some_and(|made| now.duration_since(made) <= RECENT_WINDOW);
         !is_own(copy) && is_known && copy.made > first.made
     })?;
-    let has_fallen = |newer: &Copy, older: &Copy| {
-        let apart = time_of_name(&newer.made).zip(time_of_name(&older.made));
+    let has_fallen = |newer: &OffsiteBackup, older: &OffsiteBackup| {
+        let apart = parse_backup_time(&newer.made).zip(parse_backup_time(&older.made));
         // Two backup runs can overtake each other.
-        let is_later = apart.is_some_and(|(newer, older)| newer.duration_since(older) > TOGETHER);
+        let is_later =
+            apart.is_some_and(|(newer, older)| newer.duration_since(older) > GROUP_WINDOW);
         is_later && newer.revision < older.revision
     };
     let others = of_node.clone();
     let others = others.filter(|copy| copy.key.holder == other.key.holder);
-    let mut own = of_node.filter(|copy| is_own(copy)).take(MOST_COMPARED);
+    let mut own = of_node
+        .filter(|copy| is_own(copy))
+        .take(MAX_COMPARED_BACKUPS);
     let has_other_history = own.any(|own| {
-        let mut others = others.clone().take(MOST_COMPARED);
+        let mut others = others.clone().take(MAX_COMPARED_BACKUPS);
         others.any(|other| has_fallen(own, other) || has_fallen(other, own))
     });
     Some((other, has_other_history))
 }
 
 /// Returns the newest backup of each other active node.
-fn newest_of_other_nodes<'c>(copies: &[&'c Copy]) -> Vec<&'c Copy> {
-    let newest = copies.first().and_then(|newest| time_of_name(&newest.made));
+fn newest_of_other_nodes<'c>(copies: &[&'c OffsiteBackup]) -> Vec<&'c OffsiteBackup> {
+    let newest = copies
+        .first()
+        .and_then(|newest| parse_backup_time(&newest.made));
     let mut seen: BTreeSet<_> = copies
         .first()
         .map(|one| &one.key.holder.node)
         .into_iter()
         .collect();
     let others = copies.iter().filter(|copy| {
-        let apart = newest.zip(time_of_name(&copy.made));
-        let is_now = apart.is_some_and(|(newest, own)| newest.duration_since(own).abs() <= AT_WORK);
+        let apart = newest.zip(parse_backup_time(&copy.made));
+        let is_now =
+            apart.is_some_and(|(newest, own)| newest.duration_since(own).abs() <= ACTIVE_WINDOW);
         is_now && seen.insert(&copy.key.holder.node)
     });
-    others.take(MOST).copied().collect()
+    others.take(MAX_MANIFEST_READS).copied().collect()
 }
 
 /// Returns, newest first, each node's last backup of every incarnation that the names suggest: the
 /// revision fell, or another lineage or cluster began.
-fn ends_of_lives<'c>(copies: &[&'c Copy]) -> Vec<&'c Copy> {
-    let mut later: BTreeMap<&str, &Copy> = BTreeMap::new();
+fn incarnation_ends<'c>(copies: &[&'c OffsiteBackup]) -> Vec<&'c OffsiteBackup> {
+    let mut later: BTreeMap<&str, &OffsiteBackup> = BTreeMap::new();
     let mut seen = BTreeSet::new();
     let mut ends = Vec::new();
     for copy in copies {
@@ -271,7 +294,7 @@ fn ends_of_lives<'c>(copies: &[&'c Copy]) -> Vec<&'c Copy> {
 }
 
 /// Returns the first backup of the newest incarnation, judging by names.
-fn first_of_life<'c>(copies: &[&'c Copy]) -> Option<&'c Copy> {
+fn first_of_incarnation<'c>(copies: &[&'c OffsiteBackup]) -> Option<&'c OffsiteBackup> {
     let newest = copies.first()?;
     let own = copies
         .iter()
@@ -289,16 +312,16 @@ fn first_of_life<'c>(copies: &[&'c Copy]) -> Option<&'c Copy> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::format::Key;
+    use crate::format::OffsiteKey;
 
     /// Newest first: node, lineage, backup and revision.
-    fn copies(all: &[(&str, u64, &str, i64)]) -> Vec<Copy> {
+    fn copies(all: &[(&str, u64, &str, i64)]) -> Vec<OffsiteBackup> {
         let copy = |(node, lineage, backup, revision): &(&str, u64, &str, i64)| {
             let name = format!(
                 "h/manifest/0000000000000001/{node}-{lineage:016x}/20270102T150405Z/{backup}-r{revision}.age"
             );
-            Copy {
-                key: Key::parse_short(&name).unwrap(),
+            OffsiteBackup {
+                key: OffsiteKey::parse_relative(&name).unwrap(),
                 backup: (*backup).into(),
                 revision: *revision,
                 made: (*backup).into(),
@@ -315,12 +338,12 @@ mod tests {
     fn ends(all: &[(&str, u64, &str, i64)]) -> Vec<String> {
         let copies = copies(all);
         let copies: Vec<_> = copies.iter().collect();
-        let ends = ends_of_lives(&copies).into_iter();
+        let ends = incarnation_ends(&copies).into_iter();
         ends.map(|end| end.backup.clone()).collect()
     }
 
     #[test]
-    fn manifests_are_only_read_if_the_names_can_be_of_several_lives() {
+    fn manifests_are_read_only_if_names_are_ambiguous() {
         let running = [("a", 1, "9", 30), ("b", 2, "8", 20), ("a", 1, "7", 10)];
         assert_eq!(ends(&running), ["9"]);
         // The same backup was uploaded again for other keys.
@@ -334,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn a_life_begins_after_the_last_copy_with_a_higher_revision() {
+    fn incarnation_begins_where_revision_falls() {
         let copies = copies(&[
             ("a", 1, "9", 4),
             ("b", 2, "8", 3),
@@ -342,6 +365,6 @@ mod tests {
             ("a", 1, "6", 10),
         ]);
         let copies: Vec<_> = copies.iter().collect();
-        assert_eq!(first_of_life(&copies).unwrap().backup, "7");
+        assert_eq!(first_of_incarnation(&copies).unwrap().backup, "7");
     }
 }

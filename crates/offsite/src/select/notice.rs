@@ -1,17 +1,17 @@
 //! Defines the notes and warnings that arise while an off-site backup is selected and downloaded.
 
-use crate::download::backup::Copy;
+use crate::download::backup::OffsiteBackup;
 use crate::download::error::FetchError;
 use crate::store::StoreError;
 use std::path::Path;
 use text::shell::ShellCommand;
 
 /// Receives each notice as it arises.
-pub type Notify<'n> = &'n dyn Fn(Notice<'_>);
+pub type NoticeSink<'n> = &'n dyn Fn(SelectionNotice<'_>);
 
 /// Something that the user should know, but that does not prevent the download.
 #[derive(Debug, thiserror::Error)]
-pub enum Notice<'n> {
+pub enum SelectionNotice<'n> {
     #[error(
         "{store} contains backups with different cluster IDs because the cluster was restored or \
          rebuilt. To select a cluster, use `offsite fetch --cluster ID`. Clusters: {clusters}"
@@ -23,7 +23,7 @@ pub enum Notice<'n> {
         "using the corresponding backup from node {}: {} (revision {})",
         .0.key.holder.node, .0.backup, .0.revision
     )]
-    Corresponding(&'n Copy),
+    Corresponding(&'n OffsiteBackup),
     #[error(
         "warning: cannot list the other off-site backups: {0}\nIf the cluster was \
          restored after this backup was taken, the revision bump may be too small and watch \
@@ -40,9 +40,9 @@ pub enum Notice<'n> {
         ShellCommand::fragment().option("--node", &.newer.key.holder.node)
     )]
     NewerOnOtherNode {
-        chosen: &'n Copy,
-        newer: &'n Copy,
-        unchanged_since: &'n Copy,
+        chosen: &'n OffsiteBackup,
+        newer: &'n OffsiteBackup,
+        unchanged_since: &'n OffsiteBackup,
     },
     #[error(
         "warning: node {node} has a more recent backup ({backup}, revision {revision}), but it \
@@ -69,8 +69,8 @@ pub enum Notice<'n> {
         .copy.key.holder.node, .copy.backup, .copy.revision, quorum_advice(*.newer, .store)
     )]
     NoQuorum {
-        copy: &'n Copy,
-        newer: Option<&'n Copy>,
+        copy: &'n OffsiteBackup,
+        newer: Option<&'n OffsiteBackup>,
         store: &'n str,
     },
     #[error(
@@ -79,13 +79,13 @@ pub enum Notice<'n> {
         .newest.backup, .used.backup, .used.key.holder.node
     )]
     Fallback {
-        newest: &'n Copy,
-        used: &'n Copy,
+        newest: &'n OffsiteBackup,
+        used: &'n OffsiteBackup,
         error: &'n FetchError,
     },
 }
 
-fn quorum_advice(newer: Option<&Copy>, store: &str) -> String {
+fn quorum_advice(newer: Option<&OffsiteBackup>, store: &str) -> String {
     match newer {
         Some(newer) => format!(
             "Backup {} from {} has more recent data (revision {}). To use that backup, specify \

@@ -1,24 +1,24 @@
 //! Selects the off-site backup that the user asked for and downloads it, falling back to older
 //! backups if the newest one is lost.
 
-use crate::catalog::cluster_backups::{TOGETHER, is_other_cluster, of_clusters};
-use crate::catalog::filter::Whose;
-use crate::catalog::restorability::conditions;
-use crate::download::backup::{Copy, Listed, fetch, listed};
+use crate::catalog::cluster_backups::{GROUP_WINDOW, group_by_cluster_backup, is_other_cluster};
+use crate::catalog::filter::OffsiteFilter;
+use crate::catalog::restorability::check_restorability;
+use crate::download::backup::{OffsiteBackup, OffsiteListing, fetch, list_backups_and_missing};
 use crate::download::error::FetchError;
 use crate::encryption::Identities;
-use crate::format::Holder;
-use crate::select::latest::latest;
+use crate::format::Lineage;
+use crate::select::latest::resolve_latest;
 use crate::select::newer_backups;
-use crate::select::notice::{Notice, Notify, list_command};
-use crate::select::stale_members::most_data_first;
-use crate::select::succession::is_one_line;
+use crate::select::notice::{NoticeSink, SelectionNotice, list_command};
+use crate::select::stale_members::sort_by_highest_revision;
+use crate::select::succession::is_single_succession;
 use crate::store::{Store, StoreError};
-use disk::progress::Monitor;
+use disk::progress::ProgressMonitor;
 use jiff::{SignedDuration, Timestamp};
-use repository::directory::{name_of, time_of_name};
-use repository::verify::report::Report;
-use restore::{QUESTION, described};
+use repository::directory::{format_backup_name, parse_backup_time};
+use repository::verify::report::VerifyReport;
+use restore::{INCARNATION_PROMPT, describe_backup};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -27,9 +27,9 @@ use text::shell::ShellCommand;
 
 const DAY: SignedDuration = SignedDuration::from_hours(24);
 /// The maximum number of older backups to try if the newest ones are lost.
-const MAX_TRIES: usize = 100;
+const MAX_FALLBACKS: usize = 100;
 /// The maximum number of nodes that a message lists per cluster.
-const MAX_NAMED: usize = 5;
+const MAX_NAMED_NODES: usize = 5;
 
 /// Criteria for selecting an off-site backup. The newest match wins.
 #[derive(Debug, Default)]
@@ -52,7 +52,8 @@ pub struct DownloadOptions<'b> {
 }
 
 /// Asks the user to choose among options, each a name and a description. Returns the chosen name.
-pub type Prompt = dyn Fn(&str, &[(&str, String)]) -> Result<String, Box<dyn Error + Send + Sync>>;
+pub type BackupPrompt =
+    dyn Fn(&str, &[(&str, String)]) -> Result<String, Box<dyn Error + Send + Sync>>;
 
 /// The reason why no off-site backup was selected.
 #[derive(Debug, thiserror::Error)]
@@ -96,25 +97,26 @@ pub enum SelectError {
 }
 
 /// The backup that a [`BackupRequest`] resolved to.
-pub struct Selection {
-    copy: Copy,
+pub struct SelectedBackup {
+    copy: OffsiteBackup,
     /// The listed backups, among which fallbacks are found.
-    all: Vec<Copy>,
+    all: Vec<OffsiteBackup>,
     seen_revision: Option<i64>,
 }
 
-type Fetched = Result<(PathBuf, Report), FetchError>;
+type DownloadResult = Result<(PathBuf, VerifyReport), FetchError>;
 
 /// Falls back to the newest restorable backup in `older` if `fetched` failed.
-fn newest_intact<'c>(
-    mut fetched: Fetched,
-    newest: &Copy,
-    older: impl Iterator<Item = &'c Copy>,
-    bring: &dyn Fn(&Copy) -> Fetched,
-    notify: Notify<'_>,
-) -> Fetched {
-    let age =
-        |copy: &Copy| Some(time_of_name(&newest.made)?.duration_since(time_of_name(&copy.made)?));
+fn fall_back_to_older<'c>(
+    mut fetched: DownloadResult,
+    newest: &OffsiteBackup,
+    older: impl Iterator<Item = &'c OffsiteBackup>,
+    bring: &dyn Fn(&OffsiteBackup) -> DownloadResult,
+    notify: NoticeSink<'_>,
+) -> DownloadResult {
+    let age = |copy: &OffsiteBackup| {
+        Some(parse_backup_time(&newest.made)?.duration_since(parse_backup_time(&copy.made)?))
+    };
     for copy in older {
         let can_be_whole = |error: &FetchError| error.is_lost() || error.needs_other_key();
         let Err(error) = &fetched else {
@@ -127,7 +129,7 @@ fn newest_intact<'c>(
         }
         let brought = bring(copy);
         if brought.is_ok() {
-            notify(Notice::Fallback {
+            notify(SelectionNotice::Fallback {
                 newest,
                 used: copy,
                 error,
@@ -142,17 +144,17 @@ fn newest_intact<'c>(
 }
 
 impl BackupRequest<'_> {
-    fn is(&self, holder: &Holder) -> bool {
+    fn matches_holder(&self, holder: &Lineage) -> bool {
         self.node.is_none_or(|node| node == holder.node)
             && self.cluster.is_none_or(|cluster| cluster == holder.cluster)
     }
 
-    fn is_in_time(&self, copy: &Copy) -> bool {
-        let newest = self.not_after.map(name_of);
+    fn matches_time(&self, copy: &OffsiteBackup) -> bool {
+        let newest = self.not_after.map(format_backup_name);
         newest.is_none_or(|newest| copy.made <= newest)
     }
 
-    fn has_name(&self, copy: &Copy) -> bool {
+    fn matches_name(&self, copy: &OffsiteBackup) -> bool {
         self.name.is_none_or(|name| {
             let rest = name.strip_prefix(&copy.backup);
             rest.is_some_and(|rest| rest.is_empty() || rest == format!("-r{}", copy.revision))
@@ -161,23 +163,28 @@ impl BackupRequest<'_> {
 
     /// If the requested name is that of another node's backup, loads the cluster identity of the
     /// backups taken around that time.
-    fn note_clusters(&self, store: &dyn Store, all: &mut [Copy]) -> Result<(), SelectError> {
-        let is_wanted = |copy: &Copy| self.has_name(copy) && self.is(&copy.key.holder);
+    fn load_cluster_identities(
+        &self,
+        store: &dyn Store,
+        all: &mut [OffsiteBackup],
+    ) -> Result<(), SelectError> {
+        let is_wanted =
+            |copy: &OffsiteBackup| self.matches_name(copy) && self.matches_holder(&copy.key.holder);
         if self.name.is_none() || self.node.is_none() || all.iter().any(is_wanted) {
             return Ok(());
         }
-        let time = |copy: &Copy| time_of_name(&copy.made);
-        let named: Vec<_> = all.iter().filter(|copy| self.has_name(copy)).collect();
+        let time = |copy: &OffsiteBackup| parse_backup_time(&copy.made);
+        let named: Vec<_> = all.iter().filter(|copy| self.matches_name(copy)).collect();
         let times: Vec<_> = named.into_iter().filter_map(time).collect();
-        let is_near = |copy: &&mut Copy| {
+        let is_near = |copy: &&mut OffsiteBackup| {
             let near = |at: &Timestamp| {
-                time(copy).is_some_and(|own| own.duration_since(*at).abs() <= TOGETHER)
+                time(copy).is_some_and(|own| own.duration_since(*at).abs() <= GROUP_WINDOW)
             };
             times.iter().any(near)
         };
         let near: Vec<_> = all.iter_mut().filter(is_near).collect();
-        let mut found: Vec<_> = near.iter().map(|copy| Copy::clone(copy)).collect();
-        conditions(store, &mut found)?;
+        let mut found: Vec<_> = near.iter().map(|copy| OffsiteBackup::clone(copy)).collect();
+        check_restorability(store, &mut found)?;
         for (copy, found) in near.into_iter().zip(found) {
             *copy = found;
         }
@@ -186,32 +193,36 @@ impl BackupRequest<'_> {
 
     /// Fails if the name is ambiguous. Clusters whose members have the same addresses have the same
     /// ID, and can take backups in the same second.
-    fn is_one_backup(&self, all: &[Copy], store: &dyn Store) -> Result<(), SelectError> {
+    fn check_unambiguous(
+        &self,
+        all: &[OffsiteBackup],
+        store: &dyn Store,
+    ) -> Result<(), SelectError> {
         let Some(name) = self.name else {
             return Ok(());
         };
         let mut seen = BTreeSet::new();
         let named = all.iter().filter(|copy| {
-            let Holder { cluster, node, .. } = &copy.key.holder;
-            self.is(&copy.key.holder)
-                && self.has_name(copy)
+            let Lineage { cluster, node, .. } = &copy.key.holder;
+            self.matches_holder(&copy.key.holder)
+                && self.matches_name(copy)
                 && seen.insert((*cluster, node, copy.revision))
         });
         let mut named: Vec<_> = named.cloned().collect();
         if named.len() > 1 {
-            conditions(store, &mut named)?;
+            check_restorability(store, &mut named)?;
         }
-        let known = |copy: &Copy| copy.cluster.clone();
+        let known = |copy: &OffsiteBackup| copy.cluster.clone();
         let is_one_cluster = named.first().and_then(known).is_some_and(|first| {
             let mut others = named.iter();
             others.all(|copy| copy.cluster.as_ref() == Some(&first))
         });
-        let backups = of_clusters(named);
+        let backups = group_by_cluster_backup(named);
         if backups.len() < 2 || is_one_cluster {
             return Ok(());
         }
         let names = backups.iter().filter_map(|backup| {
-            let Copy { key, revision, .. } = backup.first()?;
+            let OffsiteBackup { key, revision, .. } = backup.first()?;
             let node = &key.holder.node;
             Some(format!("{name}-r{revision} from {node}"))
         });
@@ -224,13 +235,16 @@ impl BackupRequest<'_> {
 
     fn choose<'c>(
         &self,
-        all: &'c [Copy],
+        all: &'c [OffsiteBackup],
         store: &str,
-        notify: Notify<'_>,
-    ) -> Result<&'c Copy, SelectError> {
-        let ours = || all.iter().filter(|copy| self.is(&copy.key.holder));
+        notify: NoticeSink<'_>,
+    ) -> Result<&'c OffsiteBackup, SelectError> {
+        let ours = || {
+            all.iter()
+                .filter(|copy| self.matches_holder(&copy.key.holder))
+        };
         // `list` shows one name for all nodes, and two clusters can back up in the same second.
-        let named = all.iter().filter(|copy| self.has_name(copy));
+        let named = all.iter().filter(|copy| self.matches_name(copy));
         let named: BTreeSet<_> = named.map(|copy| copy.key.holder.cluster).collect();
         let clusters = ours().map(|copy| copy.key.holder.cluster);
         let clusters: BTreeSet<_> = clusters.filter(|id| named.contains(id)).collect();
@@ -238,14 +252,14 @@ impl BackupRequest<'_> {
             let described = clusters.iter().map(|id| {
                 let copies = || all.iter().filter(|copy| copy.key.holder.cluster == *id);
                 let nodes: BTreeSet<_> = copies().map(|copy| &*copy.key.holder.node).collect();
-                let nodes: Vec<_> = nodes.into_iter().take(MAX_NAMED).collect();
+                let nodes: Vec<_> = nodes.into_iter().take(MAX_NAMED_NODES).collect();
                 let newest = copies().next().map_or("", |copy| &copy.made);
                 format!("{id:x} ({}; most recent backup {newest})", nodes.join(", "))
             });
             described.collect::<Vec<_>>().join(", ")
         };
         // With unrelated clusters, the newest backup may belong to any of them.
-        let is_one_line = self.name.is_none() && is_one_line(ours().rev());
+        let is_one_line = self.name.is_none() && is_single_succession(ours().rev());
         if clusters.len() > 1 && !is_one_line {
             return Err(SelectError::SeveralClusters {
                 store: store.into(),
@@ -254,12 +268,12 @@ impl BackupRequest<'_> {
             });
         }
         if clusters.len() > 1 {
-            notify(Notice::SeveralClusterIds {
+            notify(SelectionNotice::SeveralClusterIds {
                 store,
                 clusters: described(&clusters),
             });
         }
-        let mut fitting = ours().filter(|copy| self.has_name(copy) && self.is_in_time(copy));
+        let mut fitting = ours().filter(|copy| self.matches_name(copy) && self.matches_time(copy));
         let fitting = match self.name {
             // A partitioned member can back up in the same second as another member.
             Some(_) => fitting.min_by_key(|copy| Reverse(copy.revision)),
@@ -267,9 +281,9 @@ impl BackupRequest<'_> {
         };
         let of_node = || {
             self.name.zip(self.node)?;
-            let mut backups = of_clusters(all.to_vec()).into_iter();
+            let mut backups = group_by_cluster_backup(all.to_vec()).into_iter();
             backups.find_map(|backup| {
-                let has_name = backup.iter().any(|copy| self.has_name(copy));
+                let has_name = backup.iter().any(|copy| self.matches_name(copy));
                 ours().find(|copy| has_name && backup.contains(copy))
             })
         };
@@ -282,29 +296,31 @@ impl BackupRequest<'_> {
 
     /// Resolves `latest` as on a node, since the newest backup may be of a cluster that was just
     /// reset. Prompts if there are several candidates.
-    fn latest(
+    fn choose_latest(
         &self,
         store: &dyn Store,
-        all: &[Copy],
-        newest: &Copy,
+        all: &[OffsiteBackup],
+        newest: &OffsiteBackup,
         how: &DownloadOptions<'_>,
-        prompt: &Prompt,
-        notify: Notify<'_>,
-    ) -> Result<Option<Copy>, SelectError> {
+        prompt: &BackupPrompt,
+        notify: NoticeSink<'_>,
+    ) -> Result<Option<OffsiteBackup>, SelectError> {
         let cluster = newest.key.holder.cluster;
         // If a time is given, resolve `latest` as of that time.
         let of_node = || {
-            let ours = all.iter().filter(|copy| self.is(&copy.key.holder));
-            ours.filter(|copy| self.is_in_time(copy))
+            let ours = all
+                .iter()
+                .filter(|copy| self.matches_holder(&copy.key.holder));
+            ours.filter(|copy| self.matches_time(copy))
         };
-        let is_one_line = is_one_line(of_node().rev());
+        let is_one_line = is_single_succession(of_node().rev());
         let ours = of_node().filter(|copy| is_one_line || copy.key.holder.cluster == cluster);
         let ours: Vec<_> = ours.collect();
-        let Some(found) = latest(store, &ours, how.identities, how.signer)? else {
+        let Some(found) = resolve_latest(store, &ours, how.identities, how.signer)? else {
             return Ok(None);
         };
         for problem in found.left_out {
-            notify(Notice::Skipped(&problem));
+            notify(SelectionNotice::Skipped(&problem));
         }
         if found.possible.is_empty() {
             return Ok(Some(found.best));
@@ -313,13 +329,13 @@ impl BackupRequest<'_> {
         let mut names_alone = found.possible.iter();
         // Two clusters can back up in the same second.
         let are_different = names_alone.all(|(copy, _)| names.insert(&copy.backup));
-        let name = |copy: &Copy| match are_different {
+        let name = |copy: &OffsiteBackup| match are_different {
             true => copy.backup.clone(),
             false => format!("{}-r{}", copy.backup, copy.revision),
         };
         let possible = found.possible.iter();
         let named: Vec<_> = possible
-            .map(|(copy, record)| (name(copy), described(record), copy))
+            .map(|(copy, record)| (name(copy), describe_backup(record), copy))
             .collect();
         let options = named.iter();
         let options: Vec<_> = options
@@ -330,21 +346,21 @@ impl BackupRequest<'_> {
                 "This destination contains backups from two clusters that were running at \
                  the same time. Which backup do you want?"
             }
-            false => QUESTION,
+            false => INCARNATION_PROMPT,
         };
         let meant = prompt(question, &options).map_err(SelectError::Prompt)?;
         let meant = named.iter().find(|(name, _, _)| *name == meant);
-        Ok(meant.map(|(_, _, copy)| Copy::clone(copy)))
+        Ok(meant.map(|(_, _, copy)| OffsiteBackup::clone(copy)))
     }
 
     /// Applies `not_above` within the lineage of `newest`. A previous cluster had the same
     /// revisions with different data.
-    fn before_revision<'c>(
+    fn apply_revision_limit<'c>(
         &self,
-        all: &'c [Copy],
-        newest: &'c Copy,
+        all: &'c [OffsiteBackup],
+        newest: &'c OffsiteBackup,
         store: &dyn Store,
-    ) -> Result<&'c Copy, SelectError> {
+    ) -> Result<&'c OffsiteBackup, SelectError> {
         let Some(most) = self.not_above.filter(|most| newest.revision > *most) else {
             return Ok(newest);
         };
@@ -365,45 +381,46 @@ impl BackupRequest<'_> {
         &self,
         store: &dyn Store,
         how: &DownloadOptions<'_>,
-        prompt: &Prompt,
-        notify: Notify<'_>,
-    ) -> Result<Selection, SelectError> {
-        let whose = Whose {
+        prompt: &BackupPrompt,
+        notify: NoticeSink<'_>,
+    ) -> Result<SelectedBackup, SelectError> {
+        let whose = OffsiteFilter {
             cluster: self.cluster,
             // The name may be that of another node's backup.
             node: self.node.filter(|_| self.name.is_none()),
         };
-        let Listed {
+        let OffsiteListing {
             copies: mut all,
             missing,
-        } = listed(store, &whose)?;
-        self.note_clusters(store, &mut all)?;
+        } = list_backups_and_missing(store, &whose)?;
+        self.load_cluster_identities(store, &mut all)?;
         let copy = self.choose(&all, &store.name(), notify)?;
-        self.is_one_backup(&all, store)?;
+        self.check_unambiguous(&all, store)?;
         let meant = match self.name {
-            None => self.latest(store, &all, copy, how, prompt, notify)?,
+            None => self.choose_latest(store, &all, copy, how, prompt, notify)?,
             Some(_) => None,
         };
-        let copy = self.before_revision(&all, meant.as_ref().unwrap_or(copy), store)?;
-        if !self.has_name(copy) {
-            notify(Notice::Corresponding(copy));
+        let copy = self.apply_revision_limit(&all, meant.as_ref().unwrap_or(copy), store)?;
+        if !self.matches_name(copy) {
+            notify(SelectionNotice::Corresponding(copy));
         }
-        let related = newer_backups::related(store, copy, &all, &whose, notify);
+        let related = newer_backups::list_related_backups(store, copy, &all, &whose, notify);
         if self.node.is_some() && self.name.is_none() {
-            let counts = |copy: &Copy| {
-                self.is_in_time(copy) && self.cluster.is_none_or(|id| id == copy.key.holder.cluster)
+            let counts = |copy: &OffsiteBackup| {
+                self.matches_time(copy)
+                    && self.cluster.is_none_or(|id| id == copy.key.holder.cluster)
             };
             newer_backups::check_other_nodes(copy, &related, &counts, notify);
         }
         if self.name.is_none()
             && self.not_after.is_none()
             && self.not_above.is_none()
-            && let Some(notice) = newer_backups::without_manifest(copy, &missing)
+            && let Some(notice) = newer_backups::check_missing_manifest(copy, &missing)
         {
             notify(notice);
         }
-        Ok(Selection {
-            seen_revision: newer_backups::seen_revision(copy, &related),
+        Ok(SelectedBackup {
+            seen_revision: newer_backups::highest_seen_revision(copy, &related),
             copy: copy.clone(),
             all,
         })
@@ -413,14 +430,14 @@ impl BackupRequest<'_> {
     pub fn download(
         &self,
         store: &dyn Store,
-        selection: &Selection,
+        selection: &SelectedBackup,
         how: &DownloadOptions<'_>,
-        monitor: &dyn Monitor,
+        monitor: &dyn ProgressMonitor,
         end_progress: &dyn Fn(),
-        notify: Notify<'_>,
-    ) -> Result<(PathBuf, Report), FetchError> {
+        notify: NoticeSink<'_>,
+    ) -> Result<(PathBuf, VerifyReport), FetchError> {
         let (copy, all, seen) = (&selection.copy, &selection.all, selection.seen_revision);
-        let bring = |copy: &Copy| {
+        let bring = |copy: &OffsiteBackup| {
             let fetched = fetch(
                 store,
                 copy,
@@ -431,7 +448,7 @@ impl BackupRequest<'_> {
                 monitor,
             );
             if let (Some(seen), Err(FetchError::Brought { place })) = (seen, &fetched) {
-                notify(Notice::StaleRevisionBump { seen, path: place });
+                notify(SelectionNotice::StaleRevisionBump { seen, path: place });
             }
             if matches!(fetched, Ok(_) | Err(FetchError::Brought { .. })) {
                 end_progress();
@@ -440,7 +457,7 @@ impl BackupRequest<'_> {
             fetched
         };
         // A backup can be uploaded more than once, for example for different keys.
-        let is_same = |other: &&Copy| {
+        let is_same = |other: &&OffsiteBackup| {
             (&other.backup, other.revision) == (&copy.backup, copy.revision)
                 && other.key.holder.node == copy.key.holder.node
                 && other.key.holder.cluster == copy.key.holder.cluster
@@ -448,43 +465,48 @@ impl BackupRequest<'_> {
         };
         let mut fetched = bring(copy);
         for other in all.iter().filter(is_same) {
-            if !fetched.as_ref().is_err_and(FetchError::is_of_this_copy) {
+            if !fetched.as_ref().is_err_and(FetchError::is_backup_specific) {
                 break;
             }
             fetched = bring(other).or(fetched);
         }
         if self.name.is_none() && fetched.is_err() {
-            let older = self.older(all, copy, store);
-            fetched = newest_intact(fetched, copy, older.iter(), &bring, notify);
+            let older = self.fallback_candidates(all, copy, store);
+            fetched = fall_back_to_older(fetched, copy, older.iter(), &bring, notify);
         }
         fetched
     }
 
     /// Returns the older backups of the same incarnation, best first.
-    fn older(&self, all: &[Copy], than: &Copy, store: &dyn Store) -> Vec<Copy> {
+    fn fallback_candidates(
+        &self,
+        all: &[OffsiteBackup],
+        than: &OffsiteBackup,
+        store: &dyn Store,
+    ) -> Vec<OffsiteBackup> {
         let own = &than.key.holder;
         let first = all.iter().rfind(|copy| copy.key.holder == *own);
         // Another server may be uploading concurrently under the same names.
-        let is_beside = |copy: &Copy| {
+        let is_beside = |copy: &OffsiteBackup| {
             let holder = &copy.key.holder;
             holder.node == own.node
                 && holder != own
                 && first.is_some_and(|first| copy.made > first.made)
         };
-        let is_older = |copy: &&Copy| {
+        let is_older = |copy: &&OffsiteBackup| {
             copy.key.holder.cluster == own.cluster
-                && self.is(&copy.key.holder)
+                && self.matches_holder(&copy.key.holder)
                 && (&copy.made, &copy.backup) < (&than.made, &than.backup)
                 && copy.revision <= than.revision
                 && !is_beside(copy)
         };
-        let older = all.iter().filter(is_older).take(MAX_TRIES);
+        let older = all.iter().filter(is_older).take(MAX_FALLBACKS);
         let mut known: Vec<_> = std::iter::once(than).chain(older).cloned().collect();
         // Ignore errors: if the store is unreachable, the downloads fail too.
-        let _ = conditions(store, &mut known);
+        let _ = check_restorability(store, &mut known);
         let than = known.remove(0);
         known.retain(|copy| !is_other_cluster(copy, &than));
-        most_data_first(&mut known);
+        sort_by_highest_revision(&mut known);
         known
     }
 }
@@ -494,11 +516,11 @@ mod tests {
     use super::*;
     use crate::store::{StoreSettings, StoreUrl};
 
-    fn copy(node: &str, cluster: u64, backup: &str) -> Copy {
+    fn copy(node: &str, cluster: u64, backup: &str) -> OffsiteBackup {
         let name = format!(
             "lifeboat1/h/manifest/{cluster:016x}/{node}-0000000000000001/20270102T150405Z/{backup}-r7.age"
         );
-        Copy {
+        OffsiteBackup {
             key: name.parse().unwrap(),
             backup: backup.into(),
             revision: 7,
@@ -512,16 +534,16 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_two_backups_of_one_cluster_id_have_needs_its_revision() {
+    fn ambiguous_name_requires_revision() {
         let dir = tempfile::tempdir().unwrap();
         let place: StoreUrl = format!("file://{}", dir.path().display()).parse().unwrap();
         let store = place.open(&StoreSettings::default()).unwrap();
         let name = "2026-12-21_030000";
-        let at = |node, revision| Copy {
+        let at = |node, revision| OffsiteBackup {
             revision,
             ..copy(node, 1, name)
         };
-        let choose = |name: &str, all: &[Copy]| {
+        let choose = |name: &str, all: &[OffsiteBackup]| {
             let wanted = BackupRequest {
                 name: Some(name),
                 ..BackupRequest::default()
@@ -529,7 +551,7 @@ mod tests {
             let chosen = wanted
                 .choose(all, "STORE", &|_| ())
                 .map(|copy| copy.revision);
-            let is_one = wanted.is_one_backup(all, &*store);
+            let is_one = wanted.check_unambiguous(all, &*store);
             is_one.and(chosen).map_err(|error| error.to_string())
         };
         let all = [at("a", 977), at("a", 411)];
@@ -547,7 +569,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_backups_of_two_clusters_have_brings_back_neither_unasked() {
+    fn name_shared_by_two_clusters_requires_cluster_id() {
         let (name, other) = ("2026-12-21_030000", "2026-12-21_030001");
         let all = [
             copy("a", 2, name),

@@ -1,21 +1,24 @@
 //! Detects nodes whose backups have older data than the others: a node that failed early, or a
 //! partitioned member that keeps backing up its stale data. All inputs are newest first.
 
-use crate::download::backup::Copy;
+use crate::download::backup::OffsiteBackup;
 use jiff::SignedDuration;
-use repository::directory::time_of_name;
+use repository::directory::parse_backup_time;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// With hourly uploads, the backups of all nodes are within this age of each other.
-const BEHIND: SignedDuration = SignedDuration::from_hours(2);
+const STALE_AFTER: SignedDuration = SignedDuration::from_hours(2);
 
-fn node(copy: &Copy) -> &str {
+fn node(copy: &OffsiteBackup) -> &str {
     &copy.key.holder.node
 }
 
 /// Returns the node's first backup with the same data as `newest`, and the backup before that.
-fn unchanged_since<'c>(newest: &'c Copy, copies: &[&'c Copy]) -> (&'c Copy, Option<&'c Copy>) {
-    let data = |copy: &Copy| (copy.key.holder.cluster, copy.revision);
+fn unchanged_since<'c>(
+    newest: &'c OffsiteBackup,
+    copies: &[&'c OffsiteBackup],
+) -> (&'c OffsiteBackup, Option<&'c OffsiteBackup>) {
+    let data = |copy: &OffsiteBackup| (copy.key.holder.cluster, copy.revision);
     let mut first = newest;
     for copy in copies.iter().filter(|copy| node(copy) == node(newest)) {
         if data(copy) != data(newest) {
@@ -28,7 +31,9 @@ fn unchanged_since<'c>(newest: &'c Copy, copies: &[&'c Copy]) -> (&'c Copy, Opti
 
 /// If the newest backup's member stalled while others advanced, returns all backups except those
 /// that it took while stalled.
-pub(crate) fn without_cut_off<'c>(copies: &[&'c Copy]) -> Option<Vec<&'c Copy>> {
+pub(crate) fn exclude_partitioned<'c>(
+    copies: &[&'c OffsiteBackup],
+) -> Option<Vec<&'c OffsiteBackup>> {
     let newest = copies.first()?;
     let (first, before) = unchanged_since(newest, copies);
     // After a restore or rebuild, the member with the higher revision is the stale one.
@@ -41,20 +46,20 @@ pub(crate) fn without_cut_off<'c>(copies: &[&'c Copy]) -> Option<Vec<&'c Copy>> 
         other.key.holder.cluster == newest.key.holder.cluster
             && (is_ahead || later.is_some_and(|later| later > other.revision))
     });
-    let is_news = |copy: &&Copy| node(copy) != node(newest) || copy.made <= first.made;
+    let is_news = |copy: &&OffsiteBackup| node(copy) != node(newest) || copy.made <= first.made;
     have_gone_on.then(|| copies.iter().copied().filter(is_news).collect())
 }
 
 /// Checks a newest backup that was taken without quorum. Returns another member's backup after
 /// `since` that shows it to be stale, and all backups except the stale node's later ones. The other
 /// member has a higher revision or, after a restore, a lower one than this node had before.
-pub(crate) fn without_behind<'c>(
-    copies: &[&'c Copy],
+pub(crate) fn exclude_stale<'c>(
+    copies: &[&'c OffsiteBackup],
     since: &str,
     has_uid: bool,
-) -> Option<(&'c Copy, Vec<&'c Copy>)> {
+) -> Option<(&'c OffsiteBackup, Vec<&'c OffsiteBackup>)> {
     let newest = copies.first()?;
-    let is_own = |copy: &Copy| node(copy) == node(newest);
+    let is_own = |copy: &OffsiteBackup| node(copy) == node(newest);
     let recent = copies.iter().take_while(|copy| *copy.made > *since);
     let mut others = recent
         .filter(|other| !is_own(other) && other.key.holder.cluster == newest.key.holder.cluster);
@@ -71,29 +76,34 @@ pub(crate) fn without_behind<'c>(
         })
     });
     let ahead = was_left.or_else(|| others.find(|other| other.revision > newest.revision))?;
-    let counts = |copy: &&Copy| !is_own(copy) || copy.made < ahead.made;
+    let counts = |copy: &&OffsiteBackup| !is_own(copy) || copy.made < ahead.made;
     Some((ahead, copies.iter().copied().filter(counts).collect()))
 }
 
 /// Returns the closest backup in time from another node with a higher revision than `than`, which
 /// was taken without quorum. Backups before `since` belong to a previous cluster.
 #[must_use]
-pub fn with_more<'c>(than: &Copy, copies: &'c [Copy], since: &str) -> Option<&'c Copy> {
-    let made = time_of_name(&than.made)?;
+pub fn nearest_with_higher_revision<'c>(
+    than: &OffsiteBackup,
+    copies: &'c [OffsiteBackup],
+    since: &str,
+) -> Option<&'c OffsiteBackup> {
+    let made = parse_backup_time(&than.made)?;
     let more = copies.iter().filter(|copy| {
         copy.key.holder.cluster == than.key.holder.cluster
             && node(copy) != node(than)
             && copy.revision > than.revision
             && *copy.made > *since
     });
-    let apart = |copy: &Copy| Some(time_of_name(&copy.made)?.duration_since(made).abs());
+    let apart =
+        |copy: &OffsiteBackup| Some(parse_backup_time(&copy.made)?.duration_since(made).abs());
     let timed = more.filter_map(|copy| Some((apart(copy)?, copy)));
     Some(timed.min_by_key(|(apart, _)| *apart)?.1)
 }
 
 /// Sorts the current incarnation's backups by descending revision. The incarnation goes back to
 /// where a node's revision fell.
-pub fn most_data_first(copies: &mut [Copy]) {
+pub fn sort_by_highest_revision(copies: &mut [OffsiteBackup]) {
     let mut later = BTreeMap::new();
     let of_life = copies.iter().take_while(|copy| {
         let later = later.insert(node(copy), copy.revision);
@@ -105,24 +115,28 @@ pub fn most_data_first(copies: &mut [Copy]) {
 }
 
 /// A backup from another node with much newer data.
-pub struct Newer<'c> {
-    pub copy: &'c Copy,
+pub struct NewerNodeBackup<'c> {
+    pub copy: &'c OffsiteBackup,
     /// The first backup with the same data as the chosen one.
-    pub unchanged_since: &'c Copy,
+    pub unchanged_since: &'c OffsiteBackup,
 }
 
 /// Returns a backup from another node with much newer data than `chosen`. Its cluster ID may differ
 /// after a restore.
 #[must_use]
-pub fn newer_than<'c>(chosen: &Copy, copies: &[&'c Copy]) -> Option<Newer<'c>> {
+pub fn find_newer_on_other_node<'c>(
+    chosen: &OffsiteBackup,
+    copies: &[&'c OffsiteBackup],
+) -> Option<NewerNodeBackup<'c>> {
     let cluster = chosen.key.holder.cluster;
-    let is_own = |copy: &Copy, id| node(copy) == node(chosen) && copy.key.holder.cluster == id;
+    let is_own =
+        |copy: &OffsiteBackup, id| node(copy) == node(chosen) && copy.key.holder.cluster == id;
     let from = copies.iter().position(|copy| is_own(copy, cluster))?;
     let older = copies.get(from..)?;
     // Do not warn if the user chose an older backup.
     let own = older.first().filter(|own| own.backup == chosen.backup)?;
     let (unchanged_since, _) = unchanged_since(own, older);
-    let since = time_of_name(&unchanged_since.made)?;
+    let since = parse_backup_time(&unchanged_since.made)?;
     let copy = *copies.iter().find(|copy| node(copy) != node(chosen))?;
     let of_its_node = copies.iter().filter(|other| node(other) == node(copy));
     let clusters = of_its_node.map(|other| other.key.holder.cluster);
@@ -142,8 +156,8 @@ pub fn newer_than<'c>(chosen: &Copy, copies: &[&'c Copy]) -> Option<Newer<'c>> {
         // Two clusters that share this node name would alternate.
         false => earlier.contains(&cluster) && !earlier.contains(&copy.key.holder.cluster),
     };
-    let is_later = time_of_name(&copy.made)?.duration_since(since) > BEHIND;
-    (has_more && is_later).then_some(Newer {
+    let is_later = parse_backup_time(&copy.made)?.duration_since(since) > STALE_AFTER;
+    (has_more && is_later).then_some(NewerNodeBackup {
         copy,
         unchanged_since,
     })
@@ -158,14 +172,14 @@ mod tests {
     fn newest(all: &[(&str, u64, u32, i64)]) -> String {
         let all = copies(all);
         let mut all: Vec<_> = all.iter().collect();
-        while let Some(others) = without_cut_off(&all) {
+        while let Some(others) = exclude_partitioned(&all) {
             all = others;
         }
         node(all[0]).into()
     }
 
     #[test]
-    fn a_member_that_is_cut_off_does_not_have_the_latest_copy_though_it_copied_last() {
+    fn partitioned_member_is_not_latest() {
         let cut_off = [("c", 1, 9, 50), ("a", 1, 8, 900), ("c", 1, 2, 50)];
         assert_eq!(newest(&cut_off), "a");
         // Left behind when the others were restored with older data.
@@ -188,11 +202,11 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_a_restore_has_left_behind_does_not_hide_the_running_cluster() {
+    fn stale_member_does_not_hide_restored_cluster() {
         let instead = |all: &[(&str, u64, u32, i64)]| {
             let all = copies(all);
             let all: Vec<_> = all.iter().collect();
-            without_behind(&all, "", true).map(|(_, others)| others[0].revision)
+            exclude_stale(&all, "", true).map(|(_, others)| others[0].revision)
         };
         let left = [("c", 1, 9, 203), ("a", 1, 8, 108), ("c", 1, 2, 203)];
         assert_eq!(instead(&left), Some(108));
@@ -212,27 +226,27 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_sent_to_a_former_cluster_for_more_data() {
+    fn previous_cluster_is_not_suggested() {
         let all = copies(&[("c", 1, 9, 50), ("a", 1, 8, 50), ("a", 1, 2, 9000)]);
-        assert!(with_more(&all[0], &all, "2027-01-01_050000").is_none());
-        assert!(with_more(&all[0], &all, "2027-01-01_010000").is_some());
+        assert!(nearest_with_higher_revision(&all[0], &all, "2027-01-01_050000").is_none());
+        assert!(nearest_with_higher_revision(&all[0], &all, "2027-01-01_010000").is_some());
     }
 
     #[test]
-    fn in_place_of_a_broken_copy_comes_none_of_a_member_that_is_cut_off_or_of_a_former_cluster() {
+    fn fallback_order_prefers_current_data() {
         let mut all = copies(&[
             ("c", 1, 9, 102),
             ("a", 1, 8, 123),
             ("a", 1, 7, 5),
             ("a", 1, 2, 130),
         ]);
-        most_data_first(&mut all);
+        sort_by_highest_revision(&mut all);
         let revisions: Vec<_> = all.iter().map(|copy| copy.revision).collect();
         assert_eq!(revisions, [123, 102, 5, 130]);
     }
 
     #[test]
-    fn a_cluster_that_nobody_writes_to_is_not_cut_off() {
+    fn idle_cluster_is_not_partitioned() {
         assert_eq!(
             newest(&[("c", 1, 9, 50), ("a", 1, 8, 50), ("c", 1, 2, 50)]),
             "c"
@@ -247,11 +261,12 @@ mod tests {
     }
 
     #[test]
-    fn who_wants_the_copy_of_a_node_that_is_behind_learns_of_a_newer_one() {
+    fn choosing_stale_node_reports_newer_backup() {
         let newer = |chosen: usize, all: &[(&str, u64, u32, i64)]| {
             let all = copies(all);
             let listed: Vec<_> = all.iter().collect();
-            newer_than(&all[chosen], &listed).map(|newer| node(newer.copy).to_string())
+            find_newer_on_other_node(&all[chosen], &listed)
+                .map(|newer| node(newer.copy).to_string())
         };
         let a = Some("a".to_string());
         assert_eq!(newer(1, &[("a", 1, 9, 90), ("c", 1, 2, 50)]), a);

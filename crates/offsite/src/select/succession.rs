@@ -1,12 +1,12 @@
 //! Determines whether clusters succeeded each other on the same nodes. A restore changes the
 //! cluster ID, but not the node names.
 
-use crate::download::backup::Copy;
+use crate::download::backup::OffsiteBackup;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Returns whether all backups belong to one cluster across its restores and rebuilds.
 #[must_use]
-pub fn is_one_line<'c>(oldest_first: impl Iterator<Item = &'c Copy>) -> bool {
+pub fn is_single_succession<'c>(oldest_first: impl Iterator<Item = &'c OffsiteBackup>) -> bool {
     let mut of_node = BTreeMap::new();
     let mut of_any = None;
     let (mut changes, mut changes_of_nodes) = (BTreeSet::new(), BTreeSet::new());
@@ -27,17 +27,17 @@ pub fn is_one_line<'c>(oldest_first: impl Iterator<Item = &'c Copy>) -> bool {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use crate::format::Key;
+    use crate::format::OffsiteKey;
 
     /// Builds backups from node, cluster, hour and revision.
-    pub(crate) fn copies(all: &[(&str, u64, u32, i64)]) -> Vec<Copy> {
+    pub(crate) fn copies(all: &[(&str, u64, u32, i64)]) -> Vec<OffsiteBackup> {
         let copy = |(node, cluster, hour, revision): &(&str, u64, u32, i64)| {
             let backup = format!("2027-01-01_{hour:02}0000");
             let name = format!(
                 "h/manifest/{cluster:016x}/{node}-0000000000000001/20270102T150405Z/{backup}-r{revision}.age"
             );
-            Copy {
-                key: Key::parse_short(&name).unwrap(),
+            OffsiteBackup {
+                key: OffsiteKey::parse_relative(&name).unwrap(),
                 made: backup.clone(),
                 backup,
                 revision: *revision,
@@ -57,18 +57,18 @@ pub(crate) mod tests {
         let all: Vec<_> = words
             .map(|(node, id)| (node, id.parse().unwrap(), 0, 1))
             .collect();
-        is_one_line(copies(&all).iter())
+        is_single_succession(copies(&all).iter())
     }
 
     #[test]
-    fn a_cluster_stays_the_same_one_when_it_is_restored_or_built_again() {
+    fn restored_or_rebuilt_cluster_is_one_succession() {
         for line in ["a1 b1", "a1 b1 b2 a2 a3", "a1 a2 a1 a3 a1", "a1 b1 c2 a2"] {
             assert!(is_one(line), "{line}");
         }
     }
 
     #[test]
-    fn clusters_that_are_side_by_side_are_not_taken_for_one() {
+    fn concurrent_clusters_are_not_one_succession() {
         assert!(!is_one("a1 b2"));
         assert!(!is_one("a1 a2 a1 a2"));
         // A restore left one node behind.

@@ -1,19 +1,21 @@
 //! Builds the clients for Azure Blob Storage.
 
-use super::http::retries;
-use super::object_store::Clients;
-use super::settings::Variables;
-use crate::store::cloud_options::{Opening, Unusable};
+use super::http::retry_config;
+use super::object_store::BucketClients;
+use super::settings::StoreVariables;
+use crate::store::cloud_options::{BucketClientError, BucketClientOptions};
 use crate::store::env_values::check_url;
 use ::object_store::azure::{AzureConfigKey as Config, MicrosoftAzureBuilder};
 use std::sync::Arc;
 
-pub(super) fn clients(opening: Opening<'_>) -> Result<Clients, Unusable> {
-    let account = Account::of(opening.variables)?;
+pub(super) fn clients(
+    opening: BucketClientOptions<'_>,
+) -> Result<BucketClients, BucketClientError> {
+    let account = Account::from_variables(opening.variables)?;
     let builder = MicrosoftAzureBuilder::new()
         .with_container_name(opening.bucket)
         .with_account(account.name)
-        .with_retry(retries())
+        .with_retry(retry_config())
         .with_http_connector(opening.connector.clone());
     let builder = match account.endpoint {
         Some(endpoint) => builder.with_endpoint(endpoint.trim_end_matches('/').into()),
@@ -27,8 +29,8 @@ pub(super) fn clients(opening: Opening<'_>) -> Result<Clients, Unusable> {
     // Both clients share one credential cache.
     let damaging = builder
         .with_credentials(usual.credentials().clone())
-        .with_http_connector(opening.connector.damaging());
-    Ok(Clients {
+        .with_http_connector(opening.connector.corrupting());
+    Ok(BucketClients {
         usual: Arc::new(usual),
         damaging: Arc::new(damaging.build()?),
         locking: None,
@@ -47,13 +49,13 @@ struct Account {
 impl Account {
     /// Reads the variables of the Azure CLI, and those that Azure sets for pods and VMs. Requires
     /// explicit credentials, because `object_store` would fall back to the metadata service.
-    fn of(variables: &Variables) -> Result<Self, Unusable> {
+    fn from_variables(variables: &StoreVariables) -> Result<Self, BucketClientError> {
         let any = |names: &[&str]| names.iter().find_map(|name| variables.get(name));
         if let Some(text) = variables.get("AZURE_STORAGE_CONNECTION_STRING") {
-            return Self::of_connection_string(text);
+            return Self::from_connection_string(text);
         }
         let name = any(&["AZURE_STORAGE_ACCOUNT", "AZURE_STORAGE_ACCOUNT_NAME"]);
-        let name = name.ok_or(Unusable::NoCredentials)?;
+        let name = name.ok_or(BucketClientError::NoCredentials)?;
         let choices: [&[(Config, &[&str])]; 5] = [
             &[(
                 Config::AccessKey,
@@ -77,7 +79,7 @@ impl Account {
             let settings = settings.map(|(key, names)| Some((*key, any(names)?.to_string())));
             settings.collect::<Option<Vec<_>>>()
         });
-        let mut identity = complete.ok_or(Unusable::NoCredentials)?;
+        let mut identity = complete.ok_or(BucketClientError::NoCredentials)?;
         for (key, name) in [
             (Config::AuthorityHost, "AZURE_AUTHORITY_HOST"),
             // A machine can have several identities.
@@ -96,7 +98,7 @@ impl Account {
     }
 
     /// <https://learn.microsoft.com/azure/storage/common/storage-configure-connection-string>
-    fn of_connection_string(text: &str) -> Result<Self, Unusable> {
+    fn from_connection_string(text: &str) -> Result<Self, BucketClientError> {
         let get = |wanted: &str| {
             let mut parts = text.split(';').filter_map(|part| part.split_once('='));
             let found = parts.find(|(name, _)| name.trim().eq_ignore_ascii_case(wanted));
@@ -104,7 +106,7 @@ impl Account {
         };
         let incomplete = |missing: &str| {
             // Do not show the string, which contains a secret.
-            Unusable::Setting(format!(
+            BucketClientError::Setting(format!(
                 "AZURE_STORAGE_CONNECTION_STRING is missing {missing}"
             ))
         };
@@ -126,7 +128,7 @@ impl Account {
         let endpoint = endpoint.or_else(usual);
         if let Some(endpoint) = &endpoint {
             check_url("the endpoint in AZURE_STORAGE_CONNECTION_STRING", endpoint)
-                .map_err(|error| Unusable::Setting(error.0))?;
+                .map_err(|error| BucketClientError::Setting(error.0))?;
         }
         Ok(Account {
             endpoint,
@@ -141,13 +143,13 @@ mod tests {
     use super::*;
 
     fn account(text: &str) -> Option<(String, Option<String>, String)> {
-        let account = Account::of_connection_string(text).ok()?;
+        let account = Account::from_connection_string(text).ok()?;
         let (_, secret) = account.identity.into_iter().next()?;
         Some((account.name, account.endpoint, secret))
     }
 
     #[test]
-    fn a_connection_string_is_taken_as_the_portal_shows_it() {
+    fn parses_portal_connection_strings() {
         let usual = "DefaultEndpointsProtocol=https;AccountName=a;AccountKey=a2V5==;EndpointSuffix=core.example";
         let endpoint = Some("https://a.blob.core.example".to_string());
         let (name, key) = ("a".to_string(), "a2V5==".to_string());
@@ -161,11 +163,11 @@ mod tests {
     }
 
     #[test]
-    fn without_credentials_and_without_a_choice_no_server_is_asked_for_them() {
-        let named = Variables::from_pairs(&[("AZURE_STORAGE_ACCOUNT", "a")]);
-        for variables in [Variables::default(), named] {
-            let account = Account::of(&variables);
-            assert!(matches!(account, Err(Unusable::NoCredentials)));
+    fn missing_credentials_do_not_query_metadata_service() {
+        let named = StoreVariables::from_pairs(&[("AZURE_STORAGE_ACCOUNT", "a")]);
+        for variables in [StoreVariables::default(), named] {
+            let account = Account::from_variables(&variables);
+            assert!(matches!(account, Err(BucketClientError::NoCredentials)));
         }
     }
 }

@@ -1,22 +1,22 @@
 //! Defines the options and errors that the client builders of all providers share.
 
-use super::http::Connector;
-use super::settings::{StoreSettings, Variables};
+use super::http::StoreConnector;
+use super::settings::{StoreSettings, StoreVariables};
 
-pub(super) struct Opening<'o> {
+pub(super) struct BucketClientOptions<'o> {
     pub(super) bucket: &'o str,
-    pub(super) variables: &'o Variables,
+    pub(super) variables: &'o StoreVariables,
     pub(super) settings: &'o StoreSettings,
-    pub(super) connector: Connector,
+    pub(super) connector: StoreConnector,
 }
 
-pub(super) enum Unusable {
+pub(super) enum BucketClientError {
     NoCredentials,
     Setting(String),
 }
 
-impl From<::object_store::Error> for Unusable {
+impl From<::object_store::Error> for BucketClientError {
     fn from(error: ::object_store::Error) -> Self {
-        Unusable::Setting(error.to_string())
+        BucketClientError::Setting(error.to_string())
     }
 }

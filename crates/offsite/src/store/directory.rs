@@ -1,9 +1,9 @@
 //! Stores backups in a directory, for example on NFS.
 
-use super::interface::{MAX_LISTED, Put, Store, StoreError, StoredObject};
+use super::interface::{MAX_LISTED, PutOutcome, Store, StoreError, StoredObject};
 use bytes::Bytes;
 use disk::durable_file;
-use disk::progress::{Limited, Monitor, Silent};
+use disk::progress::{NoopMonitor, ProgressMonitor, ThrottledMonitor};
 use disk::regular_file::read_small;
 use std::fs::Metadata;
 use std::io::{self, Read, Seek};
@@ -13,24 +13,24 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
 /// The suffix of a file that is still being written.
-const PARTIAL: &str = ".partial";
+const PARTIAL_SUFFIX: &str = ".partial";
 /// A partial file of this age is abandoned.
-const UNFINISHED: Duration = Duration::from_secs(24 * 3600);
+const ABANDONED_AFTER: Duration = Duration::from_secs(24 * 3600);
 
-pub(super) struct Directory {
+pub(super) struct DirectoryStore {
     root: PathBuf,
     /// The rate limit also applies here, because a share uses the network.
-    pace: Limited,
+    pace: ThrottledMonitor,
     /// The filesystem seen on first access.
     device: OnceLock<u64>,
 }
 
-impl Directory {
+impl DirectoryStore {
     #[must_use]
     pub(super) fn new(root: &Path, max_bytes_per_s: Option<u64>) -> Self {
-        Directory {
+        DirectoryStore {
             root: root.into(),
-            pace: Limited::new(Arc::new(Silent), max_bytes_per_s),
+            pace: ThrottledMonitor::new(Arc::new(NoopMonitor), max_bytes_per_s),
             device: OnceLock::new(),
         }
     }
@@ -47,9 +47,14 @@ impl Directory {
                         .into(),
                 });
             }
-            listed => listed.map(drop).map_err(self.failed(what, "backups"))?,
+            listed => listed
+                .map(drop)
+                .map_err(self.map_io_error(what, "backups"))?,
         }
-        let device = self.root.metadata().map_err(self.failed(what, "backups"))?;
+        let device = self
+            .root
+            .metadata()
+            .map_err(self.map_io_error(what, "backups"))?;
         if *self.device.get_or_init(|| device.dev()) != device.dev() {
             return Err(StoreError::Failed {
                 store: self.name(),
@@ -88,17 +93,17 @@ impl Directory {
     fn entries(&self, dir: &str) -> Result<Vec<(String, Metadata)>, StoreError> {
         let entries = match std::fs::read_dir(self.root.join(dir)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-            entries => entries.map_err(self.failed("list", dir))?,
+            entries => entries.map_err(self.map_io_error("list", dir))?,
         };
         let mut found = Vec::new();
         for entry in entries {
-            let entry = entry.map_err(self.failed("list", dir))?;
+            let entry = entry.map_err(self.map_io_error("list", dir))?;
             let Ok(name) = entry.file_name().into_string() else {
                 continue;
             };
             let name = format!("{dir}/{name}");
             if let Some(metadata) =
-                if_there(entry.metadata()).map_err(self.failed("list", &name))?
+                none_if_missing(entry.metadata()).map_err(self.map_io_error("list", &name))?
             {
                 found.push((name, metadata));
             }
@@ -106,7 +111,7 @@ impl Directory {
         Ok(found)
     }
 
-    fn failed(&self, what: &'static str, name: &str) -> impl Fn(io::Error) -> StoreError {
+    fn map_io_error(&self, what: &'static str, name: &str) -> impl Fn(io::Error) -> StoreError {
         let (store, name) = (self.name(), name.to_string());
         move |error| {
             let (store, name, problem) = (store.clone(), name.clone(), error.to_string());
@@ -133,7 +138,7 @@ impl Directory {
 }
 
 /// Maps `NotFound` to `None`. After any other error, the file may still exist.
-fn if_there<T>(found: io::Result<T>) -> io::Result<Option<T>> {
+fn none_if_missing<T>(found: io::Result<T>) -> io::Result<Option<T>> {
     match found {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         found => found.map(Some),
@@ -144,7 +149,7 @@ fn if_there<T>(found: io::Result<T>) -> io::Result<Option<T>> {
 fn objects(files: Vec<(String, Metadata)>) -> impl Iterator<Item = StoredObject> {
     let complete = files
         .into_iter()
-        .filter(|(name, _)| !name.ends_with(PARTIAL));
+        .filter(|(name, _)| !name.ends_with(PARTIAL_SUFFIX));
     complete.map(|(name, metadata)| StoredObject {
         name,
         bytes: metadata.len(),
@@ -156,7 +161,7 @@ fn objects(files: Vec<(String, Metadata)>) -> impl Iterator<Item = StoredObject>
     })
 }
 
-impl Store for Directory {
+impl Store for DirectoryStore {
     fn name(&self) -> String {
         format!("file://{}", self.root.display())
     }
@@ -182,7 +187,7 @@ impl Store for Directory {
         Ok(found)
     }
 
-    fn dirs(&self, dir: &str) -> Result<Vec<String>, StoreError> {
+    fn list_dirs(&self, dir: &str) -> Result<Vec<String>, StoreError> {
         self.check_root("list")?;
         let mut entries = self.entries(dir)?;
         entries.retain(|(_, metadata)| metadata.is_dir());
@@ -197,28 +202,28 @@ impl Store for Directory {
         let is_old = |metadata: &Metadata| {
             let changed = metadata.modified().ok();
             let age = changed.and_then(|changed| SystemTime::now().duration_since(changed).ok());
-            age.is_some_and(|age| age > UNFINISHED)
+            age.is_some_and(|age| age > ABANDONED_AFTER)
         };
         for (name, metadata) in self.files(dir)? {
-            if name.ends_with(PARTIAL) && is_old(&metadata) {
+            if name.ends_with(PARTIAL_SUFFIX) && is_old(&metadata) {
                 self.remove(&name)?;
             }
         }
         Ok(())
     }
 
-    fn put(&self, name: &str, bytes: Bytes) -> Result<Put, StoreError> {
-        let failed = self.failed("write", name);
+    fn put(&self, name: &str, bytes: Bytes) -> Result<PutOutcome, StoreError> {
+        let failed = self.map_io_error("write", name);
         self.check_root("write")?;
         let place = self.root.join(name);
         if place.symlink_metadata().is_ok() {
-            return Ok(Put::Exists);
+            return Ok(PutOutcome::Exists);
         }
         if let Some(parent) = place.parent() {
             durable_file::create_dir_all(parent).map_err(&failed)?;
         }
         // Names are random or chosen under a lock, so there is no concurrent writer.
-        let partial = self.root.join(format!("{name}{PARTIAL}"));
+        let partial = self.root.join(format!("{name}{PARTIAL_SUFFIX}"));
         if partial.symlink_metadata().is_ok() {
             durable_file::remove_file(&partial).map_err(&failed)?;
         }
@@ -230,16 +235,16 @@ impl Store for Directory {
             return Err(failed(error));
         }
         let _ = self.pace.advance(bytes.len() as u64);
-        Ok(Put::Created)
+        Ok(PutOutcome::Created)
     }
 
     fn overwrite(&self, name: &str, bytes: Bytes) -> Result<(), StoreError> {
         self.check_root("overwrite")?;
-        std::fs::write(self.root.join(name), bytes).map_err(self.failed("overwrite", name))
+        std::fs::write(self.root.join(name), bytes).map_err(self.map_io_error("overwrite", name))
     }
 
     fn get(&self, name: &str, max_bytes: u64) -> Result<Bytes, StoreError> {
-        let failed = self.failed("read", name);
+        let failed = self.map_io_error("read", name);
         let path = self.root.join(name);
         let bytes = path.metadata().map_err(&failed)?.len();
         if bytes > max_bytes {
@@ -255,12 +260,13 @@ impl Store for Directory {
 
     fn size(&self, name: &str) -> Result<Option<u64>, StoreError> {
         self.check_root("read")?;
-        let found = if_there(self.root.join(name).metadata()).map_err(self.failed("read", name))?;
+        let found = none_if_missing(self.root.join(name).metadata())
+            .map_err(self.map_io_error("read", name))?;
         let file = found.filter(Metadata::is_file);
         Ok(file.map(|metadata| metadata.len()))
     }
 
-    fn get_part(&self, name: &str, start: u64, bytes: u64) -> Result<Bytes, StoreError> {
+    fn get_range(&self, name: &str, start: u64, bytes: u64) -> Result<Bytes, StoreError> {
         let read = || {
             let mut file = std::fs::File::open(self.root.join(name))?;
             file.seek(io::SeekFrom::Start(start))?;
@@ -268,14 +274,14 @@ impl Store for Directory {
             file.take(bytes).read_to_end(&mut part)?;
             Ok(part.into())
         };
-        read().map_err(self.failed("read", name))
+        read().map_err(self.map_io_error("read", name))
     }
 
     fn remove(&self, name: &str) -> Result<(), StoreError> {
         let place = self.root.join(name);
         match durable_file::remove_file(&place) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            removed => removed.map_err(self.failed("delete", name))?,
+            removed => removed.map_err(self.map_io_error("delete", name))?,
         }
         // Remove parent directories that became empty.
         let mut dir = place.parent();
@@ -294,9 +300,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_share_that_is_not_mounted_is_an_error_and_is_not_filled() {
+    fn unmounted_share_is_an_error() {
         let dir = tempfile::tempdir().unwrap();
-        let store = Directory::new(&dir.path().join("share"), None);
+        let store = DirectoryStore::new(&dir.path().join("share"), None);
         let error = store.list("a").unwrap_err().to_string();
         assert!(error.contains("mount the disk"), "{error}");
         assert!(store.put("a/b", Bytes::new()).is_err());
@@ -304,9 +310,10 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_a_disk_cannot_show_is_an_error_and_not_a_missing_copy() {
-        let of =
-            |kind: io::ErrorKind| if_there::<()>(Err(kind.into())).map_err(|error| error.kind());
+    fn io_error_is_not_treated_as_missing() {
+        let of = |kind: io::ErrorKind| {
+            none_if_missing::<()>(Err(kind.into())).map_err(|error| error.kind())
+        };
         assert_eq!(of(io::ErrorKind::NotFound), Ok(None));
         for other in [
             io::ErrorKind::PermissionDenied,
@@ -317,11 +324,11 @@ mod tests {
     }
 
     #[test]
-    fn an_object_is_written_once_and_its_directories_go_with_it() {
+    fn objects_are_write_once_and_empty_directories_are_removed() {
         let dir = tempfile::tempdir().unwrap();
-        let store = Directory::new(dir.path(), None);
-        assert_eq!(store.put("a/b/c", "1".into()).unwrap(), Put::Created);
-        assert_eq!(store.put("a/b/c", "2".into()).unwrap(), Put::Exists);
+        let store = DirectoryStore::new(dir.path(), None);
+        assert_eq!(store.put("a/b/c", "1".into()).unwrap(), PutOutcome::Created);
+        assert_eq!(store.put("a/b/c", "2".into()).unwrap(), PutOutcome::Exists);
         assert_eq!(store.get("a/b/c", 9).unwrap(), "1");
         assert!(matches!(
             store.get("a/b/c", 0),
@@ -330,7 +337,7 @@ mod tests {
         let listed = store.list("a").unwrap();
         let listed: Vec<_> = listed.iter().map(|one| (&*one.name, one.bytes)).collect();
         assert_eq!(listed, [("a/b/c", 1)]);
-        assert_eq!(store.dirs("a").unwrap(), ["a/b"]);
+        assert_eq!(store.list_dirs("a").unwrap(), ["a/b"]);
         assert_eq!(store.list_from("a", "b").unwrap().len(), 1);
         assert_eq!(store.list_from("a", "c").unwrap(), []);
         store.remove("a/b/c").unwrap();
@@ -339,16 +346,16 @@ mod tests {
     }
 
     #[test]
-    fn what_a_killed_write_has_left_is_removed_when_no_write_can_need_it() {
+    fn abandoned_partial_files_are_removed() {
         let dir = tempfile::tempdir().unwrap();
-        let store = Directory::new(dir.path(), None);
+        let store = DirectoryStore::new(dir.path(), None);
         store.put("a/b", "1".into()).unwrap();
         let left = dir.path().join("a/c.partial");
         std::fs::write(&left, "half").unwrap();
         store.remove_unfinished("a").unwrap();
         assert!(left.exists());
         let file = std::fs::File::open(&left).unwrap();
-        let yesterday = SystemTime::now() - UNFINISHED - Duration::from_secs(1);
+        let yesterday = SystemTime::now() - ABANDONED_AFTER - Duration::from_secs(1);
         file.set_modified(yesterday).unwrap();
         store.remove_unfinished("a").unwrap();
         assert!(!left.exists() && dir.path().join("a/b").exists());

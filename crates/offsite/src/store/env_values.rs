@@ -1,21 +1,22 @@
 //! Validates settings. `object_store` panics on some invalid values, such as a URL without a
 //! scheme.
 
-use super::url::Protocol;
+use super::url::BucketProtocol;
 use http::Uri;
 
 /// Returns whether a setting applies to a protocol.
-fn is_for(protocol: Protocol, name: &str) -> bool {
+fn applies_to(protocol: BucketProtocol, name: &str) -> bool {
     let prefixes: &[&str] = match protocol {
-        Protocol::S3 => &["AWS_"],
-        Protocol::Azure => &["AZURE_", "IDENTITY_"],
-        Protocol::Google => &["GOOGLE_", "GCE_", "STORAGE_"],
+        BucketProtocol::S3 => &["AWS_"],
+        BucketProtocol::Azure => &["AZURE_", "IDENTITY_"],
+        BucketProtocol::Google => &["GOOGLE_", "GCE_", "STORAGE_"],
     };
-    prefixes.iter().any(|prefix| name.starts_with(prefix)) || form(name) == Form::Proxy
+    prefixes.iter().any(|prefix| name.starts_with(prefix))
+        || setting_format(name) == SettingFormat::Proxy
 }
 
 #[derive(Clone, Copy, PartialEq)]
-enum Form {
+enum SettingFormat {
     Url,
     /// Part of a host name.
     Word,
@@ -27,7 +28,7 @@ enum Form {
     Any,
 }
 
-fn form(name: &str) -> Form {
+fn setting_format(name: &str) -> SettingFormat {
     match name {
         "AWS_ENDPOINT_URL"
         | "AWS_ENDPOINT_URL_S3"
@@ -37,22 +38,22 @@ fn form(name: &str) -> Form {
         | "AZURE_STORAGE_ENDPOINT"
         | "AZURE_AUTHORITY_HOST"
         | "IDENTITY_ENDPOINT"
-        | "STORAGE_EMULATOR_HOST" => Form::Url,
+        | "STORAGE_EMULATOR_HOST" => SettingFormat::Url,
         "AWS_REGION"
         | "AWS_DEFAULT_REGION"
         | "AZURE_STORAGE_ACCOUNT"
         | "AZURE_STORAGE_ACCOUNT_NAME"
         | "AZURE_TENANT_ID"
-        | "GCE_METADATA_HOST" => Form::Word,
-        "AWS_CA_BUNDLE" | "GOOGLE_APPLICATION_CREDENTIALS" => Form::Any,
-        _ if name.ends_with("_FILE") => Form::Any,
+        | "GCE_METADATA_HOST" => SettingFormat::Word,
+        "AWS_CA_BUNDLE" | "GOOGLE_APPLICATION_CREDENTIALS" => SettingFormat::Any,
+        _ if name.ends_with("_FILE") => SettingFormat::Any,
         _ if ["HTTPS_PROXY", "HTTP_PROXY", "ALL_PROXY"]
             .iter()
             .any(|proxy| name.eq_ignore_ascii_case(proxy)) =>
         {
-            Form::Proxy
+            SettingFormat::Proxy
         }
-        _ => Form::Line,
+        _ => SettingFormat::Line,
     }
 }
 
@@ -67,7 +68,7 @@ fn is_url(text: &str) -> bool {
     };
     matches!(uri.scheme_str(), Some("http" | "https"))
         && !host.is_empty()
-        && host.chars().all(is_in_word)
+        && host.chars().all(is_host_char)
         && is_port
         && uri.query().is_none()
 }
@@ -77,7 +78,7 @@ fn is_host_of_url(text: &str) -> bool {
     uri.is_ok_and(|uri| uri.host().is_some_and(|host| !host.is_empty()))
 }
 
-fn is_in_word(char: char) -> bool {
+fn is_host_char(char: char) -> bool {
     char.is_ascii_alphanumeric() || ".-_:[]".contains(char)
 }
 
@@ -105,30 +106,36 @@ pub(super) fn check_url(name: &str, value: &str) -> Result<(), InvalidVariable> 
 }
 
 /// Validates a setting if it applies to the protocol. The error never shows a secret.
-pub(super) fn check(protocol: Protocol, name: &str, value: &str) -> Result<(), InvalidVariable> {
-    if value.is_empty() || !is_for(protocol, name) {
+pub(super) fn check(
+    protocol: BucketProtocol,
+    name: &str,
+    value: &str,
+) -> Result<(), InvalidVariable> {
+    if value.is_empty() || !applies_to(protocol, name) {
         return Ok(());
     }
-    match form(name) {
-        Form::Url => check_url(name, value),
-        Form::Word if !value.chars().all(is_in_word) => Err(InvalidVariable(format!(
+    match setting_format(name) {
+        SettingFormat::Url => check_url(name, value),
+        SettingFormat::Word if !value.chars().all(is_host_char) => Err(InvalidVariable(format!(
             "invalid {name} {value:.100?}: only letters, digits, dots, hyphens and \
              underscores are allowed"
         ))),
-        Form::Line if !value.chars().all(|char| (' '..='~').contains(&char)) => {
+        SettingFormat::Line if !value.chars().all(|char| (' '..='~').contains(&char)) => {
             Err(InvalidVariable(format!(
                 "{name} contains a line break or another invalid character; paste it again as a \
              single line"
             )))
         }
         // As in curl, the scheme is optional. The value is not shown; it may contain a password.
-        Form::Proxy if !is_host_of_url(value.split("://").last().unwrap_or_default()) => {
+        SettingFormat::Proxy if !is_host_of_url(value.split("://").last().unwrap_or_default()) => {
             Err(InvalidVariable(format!(
                 "{name} is not a valid proxy address: expected a URL such as \
                  http://proxy.example:3128"
             )))
         }
-        Form::Word | Form::Line | Form::Proxy | Form::Any => Ok(()),
+        SettingFormat::Word | SettingFormat::Line | SettingFormat::Proxy | SettingFormat::Any => {
+            Ok(())
+        }
     }
 }
 
@@ -137,64 +144,64 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mistyped_setting_is_named_with_what_to_write_and_without_its_secret() {
+    fn invalid_setting_is_explained_without_its_secret() {
         for (protocol, name, value, expected) in [
             (
-                Protocol::S3,
+                BucketProtocol::S3,
                 "AWS_ENDPOINT_URL",
                 "10.0.0.1:9000",
                 "use https://10.0.0.1:9000, or http://10.0.0.1:9000 if the server does not use TLS",
             ),
             (
-                Protocol::S3,
+                BucketProtocol::S3,
                 "AWS_ENDPOINT_URL",
                 "htp://s3.example",
                 "use https://s3.example,",
             ),
             (
-                Protocol::S3,
+                BucketProtocol::S3,
                 "AWS_ENDPOINT_URL_S3",
                 "https://a:99999",
                 "a URL such as",
             ),
             (
-                Protocol::S3,
+                BucketProtocol::S3,
                 "AWS_ENDPOINT_URL",
                 "geheim@host:x",
                 "AWS_ENDPOINT_URL is not a valid URL",
             ),
             (
-                Protocol::S3,
+                BucketProtocol::S3,
                 "AWS_ACCESS_KEY_ID",
                 "gehe\rim",
                 "as a single line",
             ),
             (
-                Protocol::S3,
+                BucketProtocol::S3,
                 "AWS_SECRET_ACCESS_KEY",
                 "gehe\u{2013}im",
                 "as a single line",
             ),
             (
-                Protocol::S3,
+                BucketProtocol::S3,
                 "AWS_REGION",
                 "eu west",
                 "invalid AWS_REGION \"eu west\"",
             ),
             (
-                Protocol::Azure,
+                BucketProtocol::Azure,
                 "AZURE_STORAGE_ACCOUNT",
                 "a/b",
                 "only letters, digits",
             ),
             (
-                Protocol::S3,
+                BucketProtocol::S3,
                 "https_proxy",
                 "http://gehe im@proxy",
                 "http://proxy.example:3128",
             ),
             (
-                Protocol::Google,
+                BucketProtocol::Google,
                 "STORAGE_EMULATOR_HOST",
                 "localhost:4443",
                 "http://localhost:4443",
@@ -208,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn usual_settings_are_taken_and_those_of_other_stores_do_not_matter() {
+    fn valid_and_unrelated_settings_are_accepted() {
         for (name, value) in [
             ("AWS_ENDPOINT_URL", "https://[fd00::1]:9000/path"),
             ("AWS_ENDPOINT_URL", "http://minio_1.example"),
@@ -221,7 +228,7 @@ mod tests {
             ("ALL_PROXY", "socks5://proxy.example"),
             ("AZURE_STORAGE_ENDPOINT", "nonsense"),
         ] {
-            assert_eq!(check(Protocol::S3, name, value), Ok(()), "{name}");
+            assert_eq!(check(BucketProtocol::S3, name, value), Ok(()), "{name}");
         }
     }
 }

@@ -1,9 +1,9 @@
 //! Builds the clients for Google Cloud Storage.
 
-use super::http::retries;
-use super::object_store::Clients;
-use super::settings::Variables;
-use crate::store::cloud_options::{Opening, Unusable};
+use super::http::retry_config;
+use super::object_store::BucketClients;
+use super::settings::StoreVariables;
+use crate::store::cloud_options::{BucketClientError, BucketClientOptions};
 use ::object_store::client::{
     ClientOptions, HttpClient, HttpConnector, HttpRequest, HttpRequestBody,
 };
@@ -21,12 +21,14 @@ use tokio::sync::Mutex;
 const MAX_KEY_BYTES: u64 = 64 << 10;
 const MAX_TOKEN_BYTES: usize = 64 << 10;
 /// A token is refreshed this long before it expires.
-const SPARE: Duration = Duration::from_secs(300);
+const TOKEN_REFRESH_MARGIN: Duration = Duration::from_secs(300);
 
-pub(super) fn clients(opening: Opening<'_>) -> Result<Clients, Unusable> {
+pub(super) fn clients(
+    opening: BucketClientOptions<'_>,
+) -> Result<BucketClients, BucketClientError> {
     let builder = GoogleCloudStorageBuilder::new()
         .with_bucket_name(opening.bucket)
-        .with_retry(retries())
+        .with_retry(retry_config())
         .with_http_connector(opening.connector.clone());
     let builder = match opening.variables.get("STORAGE_EMULATOR_HOST") {
         Some(address) => builder.with_base_url(address.trim_end_matches('/')),
@@ -38,7 +40,7 @@ pub(super) fn clients(opening: Opening<'_>) -> Result<Clients, Unusable> {
         builder.with_service_account_key(key)
     } else if let Some(host) = opening.variables.get("GCE_METADATA_HOST") {
         let client = opening.connector.connect(&ClientOptions::new())?;
-        builder.with_credentials(Arc::new(OfMachine {
+        builder.with_credentials(Arc::new(GceMetadataCredentials {
             url: format!(
                 "http://{host}/computeMetadata/v1/instance/service-accounts/default/token"
             ),
@@ -46,13 +48,13 @@ pub(super) fn clients(opening: Opening<'_>) -> Result<Clients, Unusable> {
             token: Mutex::new(None),
         }))
     } else {
-        return Err(Unusable::NoCredentials);
+        return Err(BucketClientError::NoCredentials);
     };
     let usual = builder.clone().build()?;
     let damaging = builder
-        .with_http_connector(opening.connector.damaging())
+        .with_http_connector(opening.connector.corrupting())
         .build()?;
-    Ok(Clients {
+    Ok(BucketClients {
         usual: Arc::new(usual),
         damaging: Arc::new(damaging),
         locking: None,
@@ -61,12 +63,13 @@ pub(super) fn clients(opening: Opening<'_>) -> Result<Clients, Unusable> {
 }
 
 /// Returns the service account key. The variable holds its path or, in a Secret, its content.
-fn service_account(variables: &Variables) -> Result<Option<String>, Unusable> {
+fn service_account(variables: &StoreVariables) -> Result<Option<String>, BucketClientError> {
     let Some(value) = variables.get("GOOGLE_APPLICATION_CREDENTIALS") else {
         return Ok(None);
     };
-    let wrong =
-        |problem: String| Unusable::Setting(format!("GOOGLE_APPLICATION_CREDENTIALS: {problem}"));
+    let wrong = |problem: String| {
+        BucketClientError::Setting(format!("GOOGLE_APPLICATION_CREDENTIALS: {problem}"))
+    };
     let text = if value.starts_with('{') {
         value.to_string()
     } else {
@@ -88,14 +91,14 @@ fn service_account(variables: &Variables) -> Result<Option<String>, Unusable> {
 /// Provides the credentials of a VM's service account or of GKE Workload Identity. The provider in
 /// `object_store` would also query an address that the user did not configure.
 #[derive(Debug)]
-struct OfMachine {
+struct GceMetadataCredentials {
     url: String,
     client: HttpClient,
     token: Mutex<Option<(Arc<GcpCredential>, Instant)>>,
 }
 
 #[async_trait]
-impl CredentialProvider for OfMachine {
+impl CredentialProvider for GceMetadataCredentials {
     type Credential = GcpCredential;
 
     async fn get_credential(&self) -> ::object_store::Result<Arc<GcpCredential>> {
@@ -105,12 +108,12 @@ impl CredentialProvider for OfMachine {
         {
             return Ok(token.clone());
         }
-        let asked = self.ask().await.map_err(|problem| Error::Generic {
+        let asked = self.fetch_token().await.map_err(|problem| Error::Generic {
             store: "GCS",
             source: format!("cannot get credentials from {}: {problem}", self.url).into(),
         });
         let (token, lasts) = asked?;
-        let until = Instant::now() + lasts.saturating_sub(SPARE);
+        let until = Instant::now() + lasts.saturating_sub(TOKEN_REFRESH_MARGIN);
         *known = Some((token.clone(), until));
         Ok(token)
     }
@@ -121,9 +124,9 @@ impl CredentialProvider for OfMachine {
 #[error("{0}")]
 struct TokenError(String);
 
-impl OfMachine {
+impl GceMetadataCredentials {
     /// <https://cloud.google.com/compute/docs/access/authenticate-workloads>
-    async fn ask(&self) -> Result<(Arc<GcpCredential>, Duration), TokenError> {
+    async fn fetch_token(&self) -> Result<(Arc<GcpCredential>, Duration), TokenError> {
         #[derive(Deserialize)]
         struct Token {
             access_token: String,

@@ -1,11 +1,11 @@
 //! Implements the HTTP client for `object_store` with hyper, which etcd-lifeboat already uses.
 
 use super::env_values::InvalidVariable;
-use super::interface::Expiration;
-use super::proxy::{Proxies, Way};
-use super::settings::{StoreSettings, Variables};
-use crate::rule_name::OWN;
-use crate::store::list_response::readable;
+use super::interface::LifecycleExpiration;
+use super::proxy::{Proxies, ProxyConnector};
+use super::settings::{StoreSettings, StoreVariables};
+use crate::rule_name::RULE_NAME_PREFIX;
+use crate::store::list_response::sanitize_listing;
 use ::object_store::RetryConfig;
 use ::object_store::client::{
     ClientOptions, HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest,
@@ -14,7 +14,7 @@ use ::object_store::client::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use disk::regular_file::read_small;
-use etcd_client::Trust;
+use etcd_client::GoCompatibleVerifier;
 use http::StatusCode;
 use http_body_util::BodyExt;
 use hyper::body::{Body, Frame, SizeHint};
@@ -35,28 +35,28 @@ use std::time::Duration;
 use tokio::time::{Instant, Sleep, sleep_until};
 
 /// How long a request is retried if the store is busy or does not respond.
-pub(super) const AGAIN_WITHIN: Duration = Duration::from_secs(60);
-const CONNECT_WITHIN: Duration = Duration::from_secs(10);
+pub(super) const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The slowest link on which an upload finishes before its timeout.
 const SLOWEST_BYTES_PER_S: u64 = 32 << 10;
-const ANSWER_WITHIN: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 const PEM: &str = "-----BEGIN CERTIFICATE-----";
 const MAX_BUNDLE_BYTES: u64 = 4 << 20;
 /// The limit for version IDs, also applied to the `Server` header:
 /// <https://docs.aws.amazon.com/AmazonS3/latest/userguide/versioning-workflows.html>
 const MAX_HEADER_BYTES: usize = 1024;
-const CATCHES_UP: Duration = Duration::from_millis(50);
+const MAX_CATCH_UP: Duration = Duration::from_millis(50);
 
 /// The metadata of the store's last response.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Said {
+pub(super) struct ResponseMetadata {
     /// The store's time, and the local time at which it was received.
     pub(super) clock: Option<(Timestamp, Timestamp)>,
     pub(super) is_locked: bool,
     /// The object's version ID, if the bucket is versioned.
     pub(super) version: Option<String>,
     /// When a lifecycle rule deletes the object.
-    pub(super) expiration: Option<Expiration>,
+    pub(super) expiration: Option<LifecycleExpiration>,
     /// The `Server` header.
     pub(super) software: Option<String>,
     /// The bucket's region, if the request went to another one.
@@ -68,16 +68,16 @@ pub(super) struct Said {
 }
 
 #[derive(Debug, Clone, Default)]
-pub(super) struct LastAnswer(Arc<Mutex<Said>>);
+pub(super) struct LastResponse(Arc<Mutex<ResponseMetadata>>);
 
-impl LastAnswer {
-    pub(super) fn get(&self) -> Said {
+impl LastResponse {
+    pub(super) fn get(&self) -> ResponseMetadata {
         let said = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         said.clone()
     }
 
     /// Records a response. `signature` is the request's signature, which contains its region.
-    fn note(&self, response: &HttpResponse, signature: &str) {
+    fn record_response(&self, response: &HttpResponse, signature: &str) {
         let date = response.headers().get(http::header::DATE);
         let date = date.and_then(|date| date.to_str().ok());
         let time = date.and_then(|date| rfc2822::DateTimeParser::new().parse_timestamp(date).ok());
@@ -100,7 +100,7 @@ impl LastAnswer {
         let software = said.software.as_deref().unwrap_or_default();
         let is_exact = version.is_none() || software == "AmazonS3" || software.starts_with("MinIO");
         let rule = header("x-amz-expiration").filter(|_| is_exact);
-        said.expiration = rule.and_then(expiration);
+        said.expiration = rule.and_then(parse_expiration);
         // For the wrong region, Amazon S3 redirects the request or rejects its signature.
         let region = response.headers().get("x-amz-bucket-region");
         let region = region.and_then(|region| region.to_str().ok());
@@ -121,19 +121,19 @@ impl LastAnswer {
         said.archived.contains(name)
     }
 
-    fn note_archived(&self, archived: BTreeSet<String>) {
+    fn set_archived(&self, archived: BTreeSet<String>) {
         let mut said = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         said.archived = archived;
     }
 
-    fn note_overwrites(&self) {
+    fn set_no_conditional_writes(&self) {
         let mut said = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         said.overwrites = true;
     }
 }
 
 /// <https://docs.aws.amazon.com/AmazonS3/latest/API/API_PutObject.html>
-fn expiration(header: &str) -> Option<Expiration> {
+fn parse_expiration(header: &str) -> Option<LifecycleExpiration> {
     let value = |name: &str| {
         Some(
             header
@@ -144,36 +144,36 @@ fn expiration(header: &str) -> Option<Expiration> {
         )
     };
     let at = rfc2822::DateTimeParser::new().parse_timestamp(value("expiry-date")?);
-    Some(Expiration {
+    Some(LifecycleExpiration {
         at: at.ok()?,
-        is_printed: value("rule-id").is_some_and(|id| id.starts_with(OWN)),
+        is_printed: value("rule-id").is_some_and(|id| id.starts_with(RULE_NAME_PREFIX)),
     })
 }
 
-pub(super) fn retries() -> RetryConfig {
+pub(super) fn retry_config() -> RetryConfig {
     RetryConfig {
-        retry_timeout: AGAIN_WITHIN,
+        retry_timeout: RETRY_TIMEOUT,
         ..RetryConfig::default()
     }
 }
 
 #[derive(Debug, Clone)]
-pub(super) struct Connector {
+pub(super) struct StoreConnector {
     tls: Arc<rustls::ClientConfig>,
     proxies: Proxies,
-    answer: LastAnswer,
+    answer: LastResponse,
     max_bytes_per_s: Option<u64>,
     is_damaging: bool,
 }
 
-impl Connector {
+impl StoreConnector {
     pub(super) fn new(
-        variables: &Variables,
+        variables: &StoreVariables,
         settings: &StoreSettings,
-        answer: &LastAnswer,
+        answer: &LastResponse,
     ) -> Result<Self, InvalidVariable> {
-        Ok(Connector {
-            tls: Arc::new(tls(variables.get("AWS_CA_BUNDLE"))?),
+        Ok(StoreConnector {
+            tls: Arc::new(build_tls_config(variables.get("AWS_CA_BUNDLE"))?),
             proxies: Proxies::new(variables),
             answer: answer.clone(),
             max_bytes_per_s: settings.max_bytes_per_s,
@@ -182,28 +182,28 @@ impl Connector {
     }
 
     /// Returns a connector that corrupts request bodies, to test the store's checksums.
-    pub(super) fn damaging(&self) -> Self {
-        Connector {
+    pub(super) fn corrupting(&self) -> Self {
+        StoreConnector {
             is_damaging: true,
             ..self.clone()
         }
     }
 }
 
-impl HttpConnector for Connector {
+impl HttpConnector for StoreConnector {
     fn connect(&self, _: &ClientOptions) -> ::object_store::Result<HttpClient> {
         let mut tcp = Tcp::new();
-        tcp.set_connect_timeout(Some(CONNECT_WITHIN));
+        tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
         tcp.enforce_http(false);
         let https = HttpsConnectorBuilder::new()
             .with_tls_config((*self.tls).clone())
             .https_or_http()
             .enable_http1()
-            .wrap_connector(Way {
+            .wrap_connector(ProxyConnector {
                 tcp,
                 proxies: self.proxies.clone(),
             });
-        Ok(HttpClient::new(Service {
+        Ok(HttpClient::new(StoreHttpService {
             // Do not pool: minutes can pass between requests, and stores close idle connections.
             client: Client::builder(TokioExecutor::new())
                 .pool_max_idle_per_host(0)
@@ -214,21 +214,21 @@ impl HttpConnector for Connector {
 }
 
 #[derive(Debug)]
-struct Service {
-    client: Client<HttpsConnector<Way>, Paced>,
-    settings: Connector,
+struct StoreHttpService {
+    client: Client<HttpsConnector<ProxyConnector>, ThrottledBody>,
+    settings: StoreConnector,
 }
 
 #[async_trait]
-impl HttpService for Service {
+impl HttpService for StoreHttpService {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let bytes = request.body().content_length() as u64;
-        let within = ANSWER_WITHIN + Duration::from_secs(bytes / SLOWEST_BYTES_PER_S);
-        let mut request = request.map(|body| Paced::new(body, &self.settings));
+        let within = RESPONSE_TIMEOUT + Duration::from_secs(bytes / SLOWEST_BYTES_PER_S);
+        let mut request = request.map(|body| ThrottledBody::new(body, &self.settings));
         let proxies = &self.settings.proxies;
         // `object_store` does not retry errors of this kind.
         let unusable = |error| HttpError::new(HttpErrorKind::Unknown, error);
-        proxies.of(request.uri()).map_err(unusable)?;
+        proxies.for_uri(request.uri()).map_err(unusable)?;
         if let Some(value) = proxies.authorization(request.uri()) {
             let name = http::header::PROXY_AUTHORIZATION;
             request.headers_mut().insert(name, value);
@@ -239,7 +239,7 @@ impl HttpService for Service {
         let is_list = is_list(&request);
         let must_create = request.headers().contains_key(http::header::IF_NONE_MATCH);
         let answer = tokio::time::timeout(within, self.client.request(request));
-        let answer = answer.await.map_err(|_| late(within))?;
+        let answer = answer.await.map_err(|_| timeout_error(within))?;
         // After a lost response, the object may exist. `Interrupted` keeps `object_store` from
         // blindly retrying a write.
         let answer = answer.map_err(|error| {
@@ -250,23 +250,23 @@ impl HttpService for Service {
             HttpError::new(kind, error)
         })?;
         let answer = answer.map(|body| {
-            HttpResponseBody::new(Watched {
+            HttpResponseBody::new(IdleTimeoutBody {
                 body: body.map_err(|error| HttpError::new(HttpErrorKind::Interrupted, error)),
-                late: Box::pin(sleep_until(Instant::now() + ANSWER_WITHIN)),
+                late: Box::pin(sleep_until(Instant::now() + RESPONSE_TIMEOUT)),
             })
         });
-        self.settings.answer.note(&answer, &signature);
+        self.settings.answer.record_response(&answer, &signature);
         let (mut head, body) = answer.into_parts();
         if must_create && head.status == StatusCode::NOT_IMPLEMENTED {
-            self.settings.answer.note_overwrites();
+            self.settings.answer.set_no_conditional_writes();
             // `object_store` would retry a 501 for a minute.
             head.status = StatusCode::BAD_REQUEST;
         }
         if !is_list || !head.status.is_success() {
             return Ok(HttpResponse::from_parts(head, body));
         }
-        let list = readable(&String::from_utf8_lossy(&body.bytes().await?));
-        self.settings.answer.note_archived(list.archived);
+        let list = sanitize_listing(&String::from_utf8_lossy(&body.bytes().await?));
+        self.settings.answer.set_archived(list.archived);
         Ok(HttpResponse::from_parts(head, list.text.into()))
     }
 }
@@ -279,18 +279,18 @@ fn is_list<B>(request: &http::Request<B>) -> bool {
         && parts.any(|part| part == "list-type=2" || part == "comp=list")
 }
 
-fn late(within: Duration) -> HttpError {
+fn timeout_error(within: Duration) -> HttpError {
     let problem = format!("no response within {}s", within.as_secs());
     HttpError::new(HttpErrorKind::Timeout, std::io::Error::other(problem))
 }
 
 /// A response body with an idle timeout, after which `object_store` requests the rest again.
-struct Watched<B> {
+struct IdleTimeoutBody<B> {
     body: B,
     late: Pin<Box<Sleep>>,
 }
 
-impl<B: Body<Data = Bytes, Error = HttpError> + Unpin> Body for Watched<B> {
+impl<B: Body<Data = Bytes, Error = HttpError> + Unpin> Body for IdleTimeoutBody<B> {
     type Data = Bytes;
     type Error = HttpError;
 
@@ -299,12 +299,12 @@ impl<B: Body<Data = Bytes, Error = HttpError> + Unpin> Body for Watched<B> {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, HttpError>>> {
         if let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(context) {
-            let next = Instant::now() + ANSWER_WITHIN;
+            let next = Instant::now() + RESPONSE_TIMEOUT;
             self.late.as_mut().reset(next);
             return Poll::Ready(frame);
         }
         ready!(self.late.as_mut().poll(context));
-        Poll::Ready(Some(Err(late(ANSWER_WITHIN))))
+        Poll::Ready(Some(Err(timeout_error(RESPONSE_TIMEOUT))))
     }
 
     fn is_end_stream(&self) -> bool {
@@ -317,7 +317,7 @@ impl<B: Body<Data = Bytes, Error = HttpError> + Unpin> Body for Watched<B> {
 }
 
 /// A rate-limited request body. It is sent in small parts, so that other traffic can interleave.
-struct Paced {
+struct ThrottledBody {
     body: HttpRequestBody,
     part: Bytes,
     max_bytes_per_s: Option<u64>,
@@ -325,11 +325,11 @@ struct Paced {
     next: Option<Pin<Box<Sleep>>>,
 }
 
-impl Paced {
+impl ThrottledBody {
     const PART_BYTES: usize = 16 << 10;
 
-    fn new(body: HttpRequestBody, settings: &Connector) -> Self {
-        Paced {
+    fn new(body: HttpRequestBody, settings: &StoreConnector) -> Self {
+        ThrottledBody {
             body,
             part: Bytes::new(),
             // At a lower rate, the upload would time out.
@@ -342,7 +342,7 @@ impl Paced {
     }
 }
 
-impl Body for Paced {
+impl Body for ThrottledBody {
     type Data = Bytes;
     type Error = HttpError;
 
@@ -352,7 +352,7 @@ impl Body for Paced {
     ) -> Poll<Option<Result<Frame<Bytes>, HttpError>>> {
         if std::mem::take(&mut self.is_damaging) {
             let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
-            let frame = frame.map(|frame| frame.map(|frame| frame.map_data(damaged)));
+            let frame = frame.map(|frame| frame.map(|frame| frame.map_data(flip_first_bit)));
             return Poll::Ready(frame);
         }
         let Some(limit) = self.max_bytes_per_s else {
@@ -373,7 +373,7 @@ impl Body for Paced {
         // Allow a short burst to catch up after a delay.
         let now = Instant::now();
         let next = self.next.as_ref().map_or(now, |next| next.deadline());
-        let next = next.max(now.checked_sub(CATCHES_UP).unwrap_or(now));
+        let next = next.max(now.checked_sub(MAX_CATCH_UP).unwrap_or(now));
         self.next = Some(Box::pin(sleep_until(next + takes)));
         Poll::Ready(Some(Ok(Frame::data(part))))
     }
@@ -387,7 +387,7 @@ impl Body for Paced {
     }
 }
 
-fn damaged(bytes: Bytes) -> Bytes {
+fn flip_first_bit(bytes: Bytes) -> Bytes {
     let mut bytes = bytes.to_vec();
     if let Some(first) = bytes.first_mut() {
         *first ^= 1;
@@ -397,7 +397,7 @@ fn damaged(bytes: Bytes) -> Bytes {
 
 /// Builds a TLS configuration that trusts the system's CAs and the bundled web roots, because a
 /// scratch image has none. `more` is an additional PEM bundle, or its path.
-fn tls(more: Option<&str>) -> Result<rustls::ClientConfig, InvalidVariable> {
+fn build_tls_config(more: Option<&str>) -> Result<rustls::ClientConfig, InvalidVariable> {
     let mut roots = rustls::RootCertStore::empty();
     roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
     // This honors SSL_CERT_FILE and SSL_CERT_DIR.
@@ -419,7 +419,8 @@ fn tls(more: Option<&str>) -> Result<rustls::ClientConfig, InvalidVariable> {
         }
     }
     // Self-hosted stores often use self-signed certificates.
-    let trust = Trust::beside(roots, given).map_err(|error| InvalidVariable(error.to_string()))?;
+    let trust = GoCompatibleVerifier::with_roots(roots, given)
+        .map_err(|error| InvalidVariable(error.to_string()))?;
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()

@@ -1,6 +1,6 @@
 //! Defines the interface that all storage backends implement.
 
-use super::settings::Lock;
+use super::settings::ObjectLockMode;
 use bytes::Bytes;
 use jiff::Timestamp;
 use std::path::Path;
@@ -18,14 +18,14 @@ pub struct StoredObject {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Put {
+pub enum PutOutcome {
     Created,
     /// An object with this name exists, and was not changed.
     Exists,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Locked {
+pub struct LockedObject {
     /// Whether the store reports the lock.
     pub is_shown: bool,
     pub version: Option<String>,
@@ -33,7 +33,7 @@ pub struct Locked {
 
 /// When a lifecycle rule deletes an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Expiration {
+pub struct LifecycleExpiration {
     pub at: Timestamp,
     /// Whether etcd-lifeboat generated the rule.
     pub is_printed: bool,
@@ -112,11 +112,11 @@ pub trait Store: Sync {
     }
 
     /// Lists the subdirectories of a directory, which need not exist.
-    fn dirs(&self, dir: &str) -> Result<Vec<String>, StoreError>;
+    fn list_dirs(&self, dir: &str) -> Result<Vec<String>, StoreError>;
 
     /// Creates an object atomically and durably, unless it exists. After an error, the object may
     /// exist anyway.
-    fn put(&self, name: &str, bytes: Bytes) -> Result<Put, StoreError>;
+    fn put(&self, name: &str, bytes: Bytes) -> Result<PutOutcome, StoreError>;
 
     /// Reads an object. Fails if it is larger than `max_bytes`.
     fn get(&self, name: &str, max_bytes: u64) -> Result<Bytes, StoreError>;
@@ -125,19 +125,19 @@ pub trait Store: Sync {
     fn size(&self, name: &str) -> Result<Option<u64>, StoreError>;
 
     /// Reads a byte range of an object.
-    fn get_part(&self, name: &str, start: u64, bytes: u64) -> Result<Bytes, StoreError>;
+    fn get_range(&self, name: &str, start: u64, bytes: u64) -> Result<Bytes, StoreError>;
 
     /// Deletes an object, which need not exist.
     fn remove(&self, name: &str) -> Result<(), StoreError>;
 
     /// Returns the lock mode for new objects.
-    fn lock(&self) -> Lock {
-        Lock::None
+    fn lock_mode(&self) -> ObjectLockMode {
+        ObjectLockMode::None
     }
 
     /// Returns whether the store supports conditional writes. If not, `put` checks for the object
     /// first, and concurrent writes go undetected.
-    fn refuses_to_overwrite(&self) -> bool {
+    fn supports_conditional_put(&self) -> bool {
         true
     }
 
@@ -176,17 +176,17 @@ pub trait Store: Sync {
     }
 
     /// Returns the lifecycle expiration from the last response, if any.
-    fn last_expiration(&self) -> Option<Expiration> {
+    fn last_expiration(&self) -> Option<LifecycleExpiration> {
         None
     }
 
     /// Returns the name of the server software.
-    fn software(&self) -> Option<String> {
+    fn server_software(&self) -> Option<String> {
         None
     }
 
     /// Writes an object, corrupting it in transit. Returns `None` if the backend cannot do that.
-    fn put_damaged(&self, _name: &str, _bytes: Bytes) -> Option<Result<Put, StoreError>> {
+    fn put_corrupted(&self, _name: &str, _bytes: Bytes) -> Option<Result<PutOutcome, StoreError>> {
         None
     }
 
@@ -197,7 +197,7 @@ pub trait Store: Sync {
         _name: &str,
         _bytes: Bytes,
         _until: Timestamp,
-    ) -> Option<Result<Locked, StoreError>> {
+    ) -> Option<Result<LockedObject, StoreError>> {
         None
     }
 }

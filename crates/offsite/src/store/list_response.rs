@@ -21,15 +21,15 @@ const ARCHIVED: [(&str, &str); 3] = [
     ("AccessTier", "Archive"),
 ];
 
-pub(super) struct Readable {
+pub(super) struct SanitizedListing {
     pub(super) text: String,
     /// The names of the objects in archive storage.
     pub(super) archived: BTreeSet<String>,
 }
 
 /// Removes the entries that `object_store` would reject.
-pub(super) fn readable(list: &str) -> Readable {
-    let mut readable = Readable {
+pub(super) fn sanitize_listing(list: &str) -> SanitizedListing {
+    let mut readable = SanitizedListing {
         text: String::with_capacity(list.len()),
         archived: BTreeSet::new(),
     };
@@ -45,13 +45,13 @@ pub(super) fn readable(list: &str) -> Readable {
         };
         let (entry, after) = tag.split_at(length);
         rest = after;
-        let name = content(entry, name).and_then(plain);
+        let name = element_text(entry, name).and_then(unescape_xml);
         let Some(name) = name.filter(|name| Path::parse(name).is_ok()) else {
             continue;
         };
         readable.text.push_str(entry);
         let mut marks = ARCHIVED.iter();
-        if marks.any(|(mark, value)| content(entry, mark) == Some(value)) {
+        if marks.any(|(mark, value)| element_text(entry, mark) == Some(value)) {
             readable.archived.insert(name);
         }
     }
@@ -67,12 +67,12 @@ fn entry_at(text: &str) -> Option<(usize, &'static str)> {
     Some((text.find(&end)? + end.len(), name))
 }
 
-fn content<'t>(text: &'t str, element: &str) -> Option<&'t str> {
+fn element_text<'t>(text: &'t str, element: &str) -> Option<&'t str> {
     let (_, rest) = text.split_once(&format!("<{element}>"))?;
     Some(rest.split_once(&format!("</{element}>"))?.0)
 }
 
-fn plain(text: &str) -> Option<String> {
+fn unescape_xml(text: &str) -> Option<String> {
     let mut plain = String::new();
     let mut parts = text.split('&');
     plain.push_str(parts.next()?);
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_the_library_refuses_does_not_hide_the_others() {
+    fn invalid_name_does_not_hide_other_entries() {
         let good = [
             object("k&#xf6;ln/a&amp;b", "STANDARD"),
             object("c", "GLACIER_IR"),
@@ -130,12 +130,12 @@ mod tests {
             .cloned()
             .chain(bad[3..].to_vec())
             .collect();
-        assert_eq!(readable(&list(&mixed)).text, list(&good));
-        assert_eq!(readable("no list").text, "no list");
+        assert_eq!(sanitize_listing(&list(&mixed)).text, list(&good));
+        assert_eq!(sanitize_listing("no list").text, "no list");
     }
 
     #[test]
-    fn objects_in_an_archive_are_known() {
+    fn archived_objects_are_detected() {
         let azure =
             "<Blob><Name>z</Name><Properties><AccessTier>Archive</AccessTier></Properties></Blob>";
         let all = [
@@ -144,7 +144,7 @@ mod tests {
             object("c&amp;d", "DEEP_ARCHIVE"),
             azure.into(),
         ];
-        let archived = readable(&all.concat()).archived;
+        let archived = sanitize_listing(&all.concat()).archived;
         assert!(archived.iter().eq(["b", "c&d", "z"]), "{archived:?}");
     }
 }

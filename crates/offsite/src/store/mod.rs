@@ -18,6 +18,8 @@ mod s3_versions;
 mod settings;
 mod url;
 
-pub use interface::{Expiration, Locked, Put, Store, StoreError, StoredObject};
-pub use settings::{Lock, LockError, StoreSettings};
-pub use url::{Protocol, StoreUrl, UrlError};
+pub use interface::{
+    LifecycleExpiration, LockedObject, PutOutcome, Store, StoreError, StoredObject,
+};
+pub use settings::{ObjectLockMode, ParseObjectLockModeError, StoreSettings};
+pub use url::{BucketProtocol, DestinationError, StoreUrl};

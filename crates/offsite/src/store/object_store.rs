@@ -1,9 +1,11 @@
 //! Stores backups in a bucket, using the `object_store` crate.
 
-use super::http::{AGAIN_WITHIN, LastAnswer};
-use super::interface::{Expiration, Locked, MAX_LISTED, Put, Store, StoreError, StoredObject};
-use super::settings::Lock;
-use crate::format::{Beside, Key};
+use super::http::{LastResponse, RETRY_TIMEOUT};
+use super::interface::{
+    LifecycleExpiration, LockedObject, MAX_LISTED, PutOutcome, Store, StoreError, StoredObject,
+};
+use super::settings::ObjectLockMode;
+use crate::format::{CompanionObject, OffsiteKey};
 use ::object_store::client::{HttpError, HttpErrorKind};
 use ::object_store::path::Path;
 use ::object_store::{Error, ObjectStore, ObjectStoreExt, PutMode, PutOptions};
@@ -19,66 +21,67 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 
 /// The timeout of one operation, including all its requests.
-const ALL_WITHIN: Duration = Duration::from_secs(15 * 60);
+const OPERATION_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// The delays between retries after a lost response.
-const PAUSES: [Duration; 4] = [
+const RETRY_DELAYS: [Duration; 4] = [
     Duration::from_millis(100),
     Duration::from_secs(1),
     Duration::from_secs(5),
     Duration::from_secs(10),
 ];
 /// The error codes for a full store: the first from Ceph and others, the rest from MinIO.
-const FULL: [&str; 3] = [
+const FULL_ERROR_CODES: [&str; 3] = [
     "QuotaExceeded",
     "XMinioStorageFull",
     "XMinioAdminBucketQuotaExceeded",
 ];
 /// The error codes of Amazon S3 and Azure for an archived object.
-const ARCHIVED: [&str; 3] = ["InvalidObjectState", "BlobArchived", "BlobBeingRehydrated"];
+const ARCHIVED_ERROR_CODES: [&str; 3] =
+    ["InvalidObjectState", "BlobArchived", "BlobBeingRehydrated"];
 const MAX_PROBLEM_CHARS: usize = 300;
 
-pub(super) struct Objects {
+pub(super) struct BucketStore {
     name: String,
     prefix: String,
     /// Whether names are used verbatim, as other tools write them. Otherwise `object_store`
     /// percent-encodes some characters, and existing backups depend on that.
     is_foreign: bool,
-    clients: Clients,
-    lock: Lock,
-    answer: LastAnswer,
+    clients: BucketClients,
+    lock: ObjectLockMode,
+    answer: LastResponse,
     /// Whether the store lacks conditional writes.
     overwrites: AtomicBool,
     runtime: Runtime,
 }
 
-pub(super) struct Clients {
+pub(super) struct BucketClients {
     pub(super) usual: Arc<dyn ObjectStore>,
     /// Corrupts what it writes in transit.
     pub(super) damaging: Arc<dyn ObjectStore>,
     /// Builds a client that locks what it writes until a given time.
-    pub(super) locking: Option<Locking>,
+    pub(super) locking: Option<LockingClientFactory>,
     /// Deletes one version of an object, optionally bypassing its lock.
-    pub(super) removing: Option<Removing>,
+    pub(super) removing: Option<VersionRemover>,
 }
 
-pub(super) type Locking =
-    Box<dyn Fn(Lock, Timestamp) -> Result<Arc<dyn ObjectStore>, Error> + Send + Sync>;
+pub(super) type LockingClientFactory =
+    Box<dyn Fn(ObjectLockMode, Timestamp) -> Result<Arc<dyn ObjectStore>, Error> + Send + Sync>;
 
-pub(super) type Removing =
+pub(super) type VersionRemover =
     Box<dyn Fn(Path, String, bool) -> BoxFuture<'static, Result<(), Error>> + Send + Sync>;
 
-impl Objects {
+impl BucketStore {
     pub(super) fn new(
         name: String,
         prefix: &str,
-        clients: Clients,
-        lock: Lock,
-        answer: LastAnswer,
+        clients: BucketClients,
+        lock: ObjectLockMode,
+        answer: LastResponse,
     ) -> std::io::Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
-        Ok(Objects {
+        Ok(BucketStore {
             name,
             prefix: prefix.into(),
             is_foreign: false,
@@ -90,8 +93,8 @@ impl Objects {
         })
     }
 
-    pub(super) fn foreign(self, is_foreign: bool) -> Self {
-        Objects { is_foreign, ..self }
+    pub(super) fn with_verbatim_names(self, is_foreign: bool) -> Self {
+        BucketStore { is_foreign, ..self }
     }
 
     fn path(&self, name: &str) -> Path {
@@ -105,7 +108,7 @@ impl Objects {
 
     /// Runs an operation, retrying after a lost response. `work` is told whether a response was
     /// lost, in which case an earlier attempt may have succeeded.
-    fn wait<T, F: Future<Output = Result<T, Error>>>(
+    fn run_with_retries<T, F: Future<Output = Result<T, Error>>>(
         &self,
         what: &'static str,
         name: &str,
@@ -113,20 +116,27 @@ impl Objects {
     ) -> Result<T, StoreError> {
         let start = Instant::now();
         let all = async {
-            let mut pauses = PAUSES.iter().filter(|_| start.elapsed() < AGAIN_WITHIN);
+            let mut pauses = RETRY_DELAYS
+                .iter()
+                .filter(|_| start.elapsed() < RETRY_TIMEOUT);
             let mut was_lost = false;
             loop {
                 // `object_store` retries some requests itself, but not writes or truncated
                 // listings.
                 let error = match work(was_lost).await {
-                    Err(error) if is_lost(&error) || what == "write" && is_busy(&error) => error,
+                    Err(error)
+                        if is_response_lost(&error)
+                            || what == "write" && is_write_conflict(&error) =>
+                    {
+                        error
+                    }
                     done => return done,
                 };
                 let Some(pause) = pauses.next() else {
                     return Err(error);
                 };
                 tokio::time::sleep(*pause).await;
-                was_lost |= is_lost(&error);
+                was_lost |= is_response_lost(&error);
             }
         };
         let failed = |problem| StoreError::Failed {
@@ -136,15 +146,15 @@ impl Objects {
             problem,
         };
         // `object_store` panics on some responses and credentials that validation cannot foresee.
-        let limited = async { tokio::time::timeout(ALL_WITHIN, all).await };
+        let limited = async { tokio::time::timeout(OPERATION_TIMEOUT, all).await };
         match self
             .runtime
             .block_on(AssertUnwindSafe(limited).catch_unwind())
         {
-            Ok(Ok(done)) => done.map_err(|error| self.failed(what, name, &error)),
+            Ok(Ok(done)) => done.map_err(|error| self.to_store_error(what, name, &error)),
             Ok(Err(_)) => Err(failed(format!(
                 "no response within {} minutes",
-                ALL_WITHIN.as_secs() / 60
+                OPERATION_TIMEOUT.as_secs() / 60
             ))),
             Err(_) => Err(failed(
                 "the object storage client crashed (details were logged to stderr); check the \
@@ -159,25 +169,25 @@ impl Objects {
         client: &Arc<dyn ObjectStore>,
         name: &str,
         bytes: &Bytes,
-    ) -> Result<Put, StoreError> {
+    ) -> Result<PutOutcome, StoreError> {
         let path = &self.path(name);
         let put = |mode: PutMode| {
-            self.wait("write", name, move |was_lost| {
+            self.run_with_retries("write", name, move |was_lost| {
                 let options = PutOptions::from(mode.clone());
                 async move {
                     match client.put_opts(path, bytes.clone().into(), options).await {
-                        Ok(_) => Ok(Put::Created),
-                        Err(error) if is_busy(&error) => Err(error),
+                        Ok(_) => Ok(PutOutcome::Created),
+                        Err(error) if is_write_conflict(&error) => Err(error),
                         // Names are random or have a single writer, so this is the earlier
                         // attempt's object.
-                        Err(Error::AlreadyExists { .. }) if was_lost => Ok(Put::Created),
-                        Err(Error::AlreadyExists { .. }) => Ok(Put::Exists),
+                        Err(Error::AlreadyExists { .. }) if was_lost => Ok(PutOutcome::Created),
+                        Err(Error::AlreadyExists { .. }) => Ok(PutOutcome::Exists),
                         Err(error) => Err(error),
                     }
                 }
             })
         };
-        if self.refuses_to_overwrite() {
+        if self.supports_conditional_put() {
             let written = put(PutMode::Create);
             if written.is_ok() || !self.answer.get().overwrites {
                 return written;
@@ -188,13 +198,17 @@ impl Objects {
         let (dir, _) = name.rsplit_once('/').unwrap_or_default();
         let mut there = self.list_from(dir, "")?.into_iter();
         match there.any(|object| object.name == name) {
-            true => Ok(Put::Exists),
+            true => Ok(PutOutcome::Exists),
             false => put(PutMode::Overwrite),
         }
     }
 
     /// Lists the objects below a directory, skipping names before `first`.
-    fn listed(&self, dir: &str, first: Option<&str>) -> Result<Vec<StoredObject>, StoreError> {
+    fn list_objects(
+        &self,
+        dir: &str,
+        first: Option<&str>,
+    ) -> Result<Vec<StoredObject>, StoreError> {
         let skipped = self.prefix_length();
         let path = &self.path(dir);
         let first = &first.map(|first| self.path(&format!("{dir}/{first}")));
@@ -223,7 +237,7 @@ impl Objects {
             }
             Ok(found)
         };
-        let found = self.wait("list", dir, all)?;
+        let found = self.run_with_retries("list", dir, all)?;
         if found.len() > MAX_LISTED {
             return Err(StoreError::TooMany {
                 store: self.name.clone(),
@@ -242,19 +256,25 @@ impl Objects {
         }
     }
 
-    fn failed(&self, what: &'static str, name: &str, error: &Error) -> StoreError {
+    fn to_store_error(&self, what: &'static str, name: &str, error: &Error) -> StoreError {
         let (store, name) = (self.name.clone(), name.to_string());
-        let cause = first_cause(error);
+        let cause = root_cause(error);
         let problem = match self.answer.get().other_region {
             Some(region) => {
                 format!("the bucket is in region {region}; set AWS_REGION to that region")
             }
-            None => problem_of(&cause),
+            None => summarize_error(&cause),
         };
-        if FULL.iter().any(|code| problem.starts_with(code)) {
+        if FULL_ERROR_CODES
+            .iter()
+            .any(|code| problem.starts_with(code))
+        {
             return StoreError::Full { store, problem };
         }
-        if ARCHIVED.iter().any(|code| problem.starts_with(code)) {
+        if ARCHIVED_ERROR_CODES
+            .iter()
+            .any(|code| problem.starts_with(code))
+        {
             return StoreError::Archived { store, name };
         }
         // https://docs.aws.amazon.com/AmazonS3/latest/API/ErrorResponses.html
@@ -301,7 +321,7 @@ fn is_bucket_missing(problem: &str) -> bool {
     problem.starts_with("NoSuchBucket") || problem.starts_with("ContainerNotFound")
 }
 
-fn first_cause(error: &Error) -> String {
+fn root_cause(error: &Error) -> String {
     let mut cause: &dyn std::error::Error = error;
     while let Some(source) = cause.source() {
         cause = source;
@@ -310,7 +330,7 @@ fn first_cause(error: &Error) -> String {
 }
 
 /// Extracts the store's error code and message, if it sent any.
-fn problem_of(cause: &str) -> String {
+fn summarize_error(cause: &str) -> String {
     let part = |name: &str| {
         let (_, rest) = cause.split_once(&format!("<{name}>"))?;
         Some(rest.split_once("</")?.0)
@@ -339,15 +359,15 @@ fn has_status(cause: &str, status: &str) -> bool {
 /// Returns whether a write conflicts with one in progress and should be retried. Some stores use
 /// the same status for an existing object.
 /// <https://docs.aws.amazon.com/AmazonS3/latest/userguide/conditional-writes.html>
-fn is_busy(error: &Error) -> bool {
-    let cause = first_cause(error);
+fn is_write_conflict(error: &Error) -> bool {
+    let cause = root_cause(error);
     matches!(error, Error::AlreadyExists { .. })
         && has_status(&cause, "409")
-        && !problem_of(&cause).contains("AlreadyExists")
+        && !summarize_error(&cause).contains("AlreadyExists")
 }
 
 /// Returns whether the response was lost. The request may have succeeded.
-fn is_lost(error: &Error) -> bool {
+fn is_response_lost(error: &Error) -> bool {
     let mut cause: Option<&(dyn std::error::Error + 'static)> = Some(error);
     while let Some(error) = cause {
         if let Some(error) = error.downcast_ref::<HttpError>() {
@@ -361,42 +381,51 @@ fn is_lost(error: &Error) -> bool {
     false
 }
 
-impl Store for Objects {
+impl Store for BucketStore {
     fn name(&self) -> String {
         self.name.clone()
     }
 
     fn list(&self, dir: &str) -> Result<Vec<StoredObject>, StoreError> {
-        self.listed(dir, None)
+        self.list_objects(dir, None)
     }
 
     fn list_from(&self, dir: &str, first: &str) -> Result<Vec<StoredObject>, StoreError> {
-        self.listed(dir, Some(first).filter(|first| !first.is_empty()))
+        self.list_objects(dir, Some(first).filter(|first| !first.is_empty()))
     }
 
-    fn dirs(&self, dir: &str) -> Result<Vec<String>, StoreError> {
+    fn list_dirs(&self, dir: &str) -> Result<Vec<String>, StoreError> {
         let skipped = self.prefix_length();
         let path = &self.path(dir);
         let look = |_| async move { self.clients.usual.list_with_delimiter(Some(path)).await };
-        let found = self.wait("list", dir, look)?.common_prefixes.into_iter();
+        let found = self
+            .run_with_retries("list", dir, look)?
+            .common_prefixes
+            .into_iter();
         let names = found.filter_map(|found| Some(found.as_ref().get(skipped..)?.to_string()));
         Ok(names.collect())
     }
 
-    fn lock(&self) -> Lock {
+    fn lock_mode(&self) -> ObjectLockMode {
         self.lock
     }
 
-    fn refuses_to_overwrite(&self) -> bool {
+    fn supports_conditional_put(&self) -> bool {
         !self.overwrites.load(Ordering::Relaxed)
     }
 
-    fn put(&self, name: &str, bytes: Bytes) -> Result<Put, StoreError> {
+    fn put(&self, name: &str, bytes: Bytes) -> Result<PutOutcome, StoreError> {
         // An object is locked until the expiry time in its name.
-        let key = name.parse().ok().or_else(|| Beside::Needs.object(name));
+        let key = name
+            .parse()
+            .ok()
+            .or_else(|| CompanionObject::Needs.parse_subject(name));
         let client = match (&self.clients.locking, key) {
-            (Some(locking), Some(Key { expires, .. })) if self.lock != Lock::None => {
-                locking(self.lock, expires).map_err(|error| self.failed("lock", name, &error))?
+            (Some(locking), Some(OffsiteKey { expires, .. }))
+                if self.lock != ObjectLockMode::None =>
+            {
+                locking(self.lock, expires)
+                    .map_err(|error| self.to_store_error("lock", name, &error))?
             }
             _ => self.clients.usual.clone(),
         };
@@ -428,7 +457,8 @@ impl Store for Objects {
             }
             Ok(Ok(bytes.freeze()))
         };
-        self.wait("read", name, read)?.map_err(too_large)
+        self.run_with_retries("read", name, read)?
+            .map_err(too_large)
     }
 
     fn size(&self, name: &str) -> Result<Option<u64>, StoreError> {
@@ -440,16 +470,16 @@ impl Store for Objects {
                 Err(error) => Err(error),
             }
         };
-        self.wait("read", name, look)
+        self.run_with_retries("read", name, look)
     }
 
-    fn get_part(&self, name: &str, start: u64, bytes: u64) -> Result<Bytes, StoreError> {
+    fn get_range(&self, name: &str, start: u64, bytes: u64) -> Result<Bytes, StoreError> {
         let path = &self.path(name);
         let read = |_| async move {
             let range = start..start.saturating_add(bytes);
             self.clients.usual.get_range(path, range).await
         };
-        self.wait("read", name, read)
+        self.run_with_retries("read", name, read)
     }
 
     fn remove(&self, name: &str) -> Result<(), StoreError> {
@@ -460,7 +490,7 @@ impl Store for Objects {
                 removed => removed,
             }
         };
-        self.wait("delete", name, remove)
+        self.run_with_retries("delete", name, remove)
     }
 
     fn clock(&self) -> Option<(Timestamp, Timestamp)> {
@@ -469,7 +499,7 @@ impl Store for Objects {
 
     fn overwrite(&self, name: &str, bytes: Bytes) -> Result<(), StoreError> {
         let path = &self.path(name);
-        self.wait("overwrite", name, |_| async {
+        self.run_with_retries("overwrite", name, |_| async {
             let options = PutOptions::from(PutMode::Overwrite);
             let written = self
                 .clients
@@ -486,7 +516,7 @@ impl Store for Objects {
         overrules: bool,
     ) -> Option<Result<(), StoreError>> {
         let removing = self.clients.removing.as_ref()?;
-        Some(self.wait("delete a version of", name, |_| {
+        Some(self.run_with_retries("delete a version of", name, |_| {
             removing(self.path(name), version.into(), overrules)
         }))
     }
@@ -495,15 +525,15 @@ impl Store for Objects {
         self.answer.get().version
     }
 
-    fn last_expiration(&self) -> Option<Expiration> {
+    fn last_expiration(&self) -> Option<LifecycleExpiration> {
         self.answer.get().expiration
     }
 
-    fn software(&self) -> Option<String> {
+    fn server_software(&self) -> Option<String> {
         self.answer.get().software
     }
 
-    fn put_damaged(&self, name: &str, bytes: Bytes) -> Option<Result<Put, StoreError>> {
+    fn put_corrupted(&self, name: &str, bytes: Bytes) -> Option<Result<PutOutcome, StoreError>> {
         Some(self.put_with(&self.clients.damaging, name, &bytes))
     }
 
@@ -512,14 +542,14 @@ impl Store for Objects {
         name: &str,
         bytes: Bytes,
         until: Timestamp,
-    ) -> Option<Result<Locked, StoreError>> {
-        let client = self.clients.locking.as_ref()?(Lock::Governance, until);
-        let client = client.map_err(|error| self.failed("lock", name, &error));
+    ) -> Option<Result<LockedObject, StoreError>> {
+        let client = self.clients.locking.as_ref()?(ObjectLockMode::Governance, until);
+        let client = client.map_err(|error| self.to_store_error("lock", name, &error));
         Some(client.and_then(|client| {
             self.put_with(&client, name, &bytes)?;
             let version = self.last_version();
             let read = self.get(name, bytes.len() as u64);
-            Ok(Locked {
+            Ok(LockedObject {
                 is_shown: read.is_ok() && self.answer.get().is_locked,
                 version,
             })

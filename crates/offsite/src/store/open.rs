@@ -1,17 +1,20 @@
 //! Opens the store for a destination URL.
 
-use super::directory::Directory;
-use super::http::{Connector, LastAnswer};
+use super::directory::DirectoryStore;
+use super::http::{LastResponse, StoreConnector};
 use super::interface::Store;
-use super::object_store::{Clients, Objects};
-use super::settings::{Lock, StoreSettings, Variables};
-use super::url::{Protocol, StoreUrl, UrlError};
+use super::object_store::{BucketClients, BucketStore};
+use super::settings::{ObjectLockMode, StoreSettings, StoreVariables};
+use super::url::{BucketProtocol, DestinationError, StoreUrl};
 use super::{azure, google, s3};
-use crate::store::cloud_options::{Opening, Unusable};
+use crate::store::cloud_options::{BucketClientError, BucketClientOptions};
 
 impl StoreUrl {
     /// Opens the store without sending a request. Each call rereads the credentials.
-    pub fn open(&self, settings: &StoreSettings) -> Result<Box<dyn Store + Send>, UrlError> {
+    pub fn open(
+        &self,
+        settings: &StoreSettings,
+    ) -> Result<Box<dyn Store + Send>, DestinationError> {
         self.open_for(false, settings)
     }
 
@@ -19,7 +22,7 @@ impl StoreUrl {
     pub(crate) fn open_foreign(
         &self,
         settings: &StoreSettings,
-    ) -> Result<Box<dyn Store + Send>, UrlError> {
+    ) -> Result<Box<dyn Store + Send>, DestinationError> {
         self.open_for(true, settings)
     }
 
@@ -27,21 +30,24 @@ impl StoreUrl {
         &self,
         is_foreign: bool,
         settings: &StoreSettings,
-    ) -> Result<Box<dyn Store + Send>, UrlError> {
+    ) -> Result<Box<dyn Store + Send>, DestinationError> {
         let name = self.to_string();
         let can_lock = matches!(
             self,
             StoreUrl::Bucket {
-                protocol: Protocol::S3,
+                protocol: BucketProtocol::S3,
                 ..
             }
         );
-        if settings.lock != Lock::None && !can_lock {
-            return Err(UrlError::NoLock(name));
+        if settings.lock != ObjectLockMode::None && !can_lock {
+            return Err(DestinationError::NoLock(name));
         }
         let (protocol, bucket, prefix) = match self {
             StoreUrl::Directory(path) => {
-                return Ok(Box::new(Directory::new(path, settings.max_bytes_per_s)));
+                return Ok(Box::new(DirectoryStore::new(
+                    path,
+                    settings.max_bytes_per_s,
+                )));
             }
             StoreUrl::Bucket {
                 protocol,
@@ -49,34 +55,34 @@ impl StoreUrl {
                 prefix,
             } => (*protocol, bucket, prefix),
         };
-        let wrong = |problem: String| UrlError::Settings {
+        let wrong = |problem: String| DestinationError::Settings {
             place: name.clone(),
             problem,
         };
-        let variables = Variables::read(settings.credentials.as_deref())?;
+        let variables = StoreVariables::read(settings.credentials.as_deref())?;
         variables.check(protocol).map_err(|error| wrong(error.0))?;
-        let answer = LastAnswer::default();
-        let opening = Opening {
+        let answer = LastResponse::default();
+        let opening = BucketClientOptions {
             bucket,
             variables: &variables,
             settings,
-            connector: Connector::new(&variables, settings, &answer)
+            connector: StoreConnector::new(&variables, settings, &answer)
                 .map_err(|error| wrong(error.0))?,
         };
-        let clients: Result<Clients, Unusable> = match protocol {
-            Protocol::S3 => s3::clients(opening),
-            Protocol::Azure => azure::clients(opening),
-            Protocol::Google => google::clients(opening),
+        let clients: Result<BucketClients, BucketClientError> = match protocol {
+            BucketProtocol::S3 => s3::clients(opening),
+            BucketProtocol::Azure => azure::clients(opening),
+            BucketProtocol::Google => google::clients(opening),
         };
         let clients = clients.map_err(|error| match error {
-            Unusable::Setting(problem) => wrong(problem),
-            Unusable::NoCredentials => UrlError::NoCredentials {
+            BucketClientError::Setting(problem) => wrong(problem),
+            BucketClientError::NoCredentials => DestinationError::NoCredentials {
                 place: name.clone(),
                 protocol,
             },
         })?;
-        let objects = Objects::new(name.clone(), prefix, clients, settings.lock, answer);
+        let objects = BucketStore::new(name.clone(), prefix, clients, settings.lock, answer);
         let objects = objects.map_err(|error| wrong(error.to_string()))?;
-        Ok(Box::new(objects.foreign(is_foreign)))
+        Ok(Box::new(objects.with_verbatim_names(is_foreign)))
     }
 }

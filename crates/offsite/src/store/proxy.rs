@@ -1,7 +1,7 @@
 //! Connects through the proxy that `HTTPS_PROXY`, `HTTP_PROXY`, `ALL_PROXY` and `NO_PROXY` select,
 //! as curl does.
 
-use super::settings::Variables;
+use super::settings::StoreVariables;
 use http::{HeaderValue, Uri};
 use hyper::rt::{Read, ReadBufCursor, Write};
 use hyper_util::client::legacy::connect::proxy::Tunnel;
@@ -23,7 +23,7 @@ const GOOGLE_METADATA: &str = "metadata.google.internal";
 pub(super) struct Proxies(Arc<Matcher>);
 
 impl Proxies {
-    pub(super) fn new(variables: &Variables) -> Self {
+    pub(super) fn new(variables: &StoreVariables) -> Self {
         let get = |name: &str| {
             let found = variables.get(name);
             let found = found.or_else(|| variables.get(&name.to_ascii_lowercase()));
@@ -38,7 +38,7 @@ impl Proxies {
     }
 
     /// Returns the proxy for a URI, if any. Fails unless it is an `http://` proxy.
-    pub(super) fn of(&self, to: &Uri) -> Result<Option<Intercept>, io::Error> {
+    pub(super) fn for_uri(&self, to: &Uri) -> Result<Option<Intercept>, io::Error> {
         // Metadata services are not reachable through a proxy.
         let host = to.host().unwrap_or_default();
         let is_link_local = match host.trim_matches(['[', ']']).parse() {
@@ -65,27 +65,27 @@ impl Proxies {
         if to.scheme_str() != Some("http") {
             return None;
         }
-        self.of(to).ok()??.basic_auth().cloned()
+        self.for_uri(to).ok()??.basic_auth().cloned()
     }
 }
 
 /// Connects to a store directly or through a proxy.
 #[derive(Debug, Clone)]
-pub(super) struct Way {
+pub(super) struct ProxyConnector {
     pub(super) tcp: Tcp,
     pub(super) proxies: Proxies,
 }
 
-type Failure = Box<dyn std::error::Error + Send + Sync>;
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-impl Way {
-    async fn connect(mut self, to: Uri) -> Result<Line, Failure> {
-        let Some(proxy) = self.proxies.of(&to)? else {
+impl ProxyConnector {
+    async fn connect(mut self, to: Uri) -> Result<ProxyStream, BoxError> {
+        let Some(proxy) = self.proxies.for_uri(&to)? else {
             let stream = self.tcp.call(to).await?;
-            return Ok(Line::new(stream, false));
+            return Ok(ProxyStream::new(stream, false));
         };
         let name = proxy.uri().clone();
-        let failed = |error: Failure| {
+        let failed = |error: BoxError| {
             let mut cause: &dyn std::error::Error = &*error;
             while let Some(source) = cause.source() {
                 cause = source;
@@ -96,7 +96,7 @@ impl Way {
         if to.scheme_str() == Some("http") {
             let stream = self.tcp.call(name.clone()).await;
             let stream = stream.map_err(|error| failed(error.into()))?;
-            return Ok(Line::new(stream, true));
+            return Ok(ProxyStream::new(stream, true));
         }
         let mut tunnel = Tunnel::new(name.clone(), self.tcp);
         if let Some(authorization) = proxy.basic_auth() {
@@ -104,16 +104,16 @@ impl Way {
         }
         let stream = tunnel.call(to).await;
         let stream = stream.map_err(|error| failed(error.into()))?;
-        Ok(Line::new(stream, false))
+        Ok(ProxyStream::new(stream, false))
     }
 }
 
-impl Service<Uri> for Way {
-    type Response = Line;
-    type Error = Failure;
-    type Future = Pin<Box<dyn Future<Output = Result<Line, Failure>> + Send>>;
+impl Service<Uri> for ProxyConnector {
+    type Response = ProxyStream;
+    type Error = BoxError;
+    type Future = Pin<Box<dyn Future<Output = Result<ProxyStream, BoxError>> + Send>>;
 
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Failure>> {
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
         self.tcp.poll_ready(context).map_err(Into::into)
     }
 
@@ -124,27 +124,27 @@ impl Service<Uri> for Way {
 
 /// A connection that knows whether a proxy reads its requests.
 #[derive(Debug)]
-pub(super) struct Line {
+pub(super) struct ProxyStream {
     stream: TokioIo<TcpStream>,
     is_read_by_proxy: bool,
 }
 
-impl Line {
+impl ProxyStream {
     fn new(stream: TokioIo<TcpStream>, is_read_by_proxy: bool) -> Self {
-        Line {
+        ProxyStream {
             stream,
             is_read_by_proxy,
         }
     }
 }
 
-impl Connection for Line {
+impl Connection for ProxyStream {
     fn connected(&self) -> Connected {
         self.stream.connected().proxy(self.is_read_by_proxy)
     }
 }
 
-impl Read for Line {
+impl Read for ProxyStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -154,7 +154,7 @@ impl Read for Line {
     }
 }
 
-impl Write for Line {
+impl Write for ProxyStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -177,18 +177,18 @@ mod tests {
     use super::*;
 
     fn proxy(to: &str) -> Result<Option<String>, String> {
-        let proxies = Proxies::new(&Variables::from_pairs(&[
+        let proxies = Proxies::new(&StoreVariables::from_pairs(&[
             ("HTTPS_PROXY", "http://user:geheim@proxy.example:3128"),
             ("all_proxy", "socks5://socks.example"),
             ("NO_PROXY", "near.example,10.0.0.0/8"),
         ]));
-        let found = proxies.of(&to.parse().unwrap());
+        let found = proxies.for_uri(&to.parse().unwrap());
         let found = found.map(|proxy| proxy.map(|proxy| proxy.uri().to_string()));
         found.map_err(|error| error.to_string())
     }
 
     #[test]
-    fn a_proxy_is_used_for_what_it_is_meant() {
+    fn proxy_is_selected_by_destination() {
         let usual = Ok(Some("http://proxy.example:3128/".to_string()));
         assert_eq!(proxy("https://far.example/a"), usual);
         for direct in [

@@ -1,11 +1,11 @@
 //! Builds the clients for Amazon S3 and compatible stores.
 
-use super::http::retries;
-use super::object_store::{Clients, Locking};
-use super::s3_versions::removing_versions;
-use super::settings::{Lock, Variables};
-use super::url::Protocol;
-use crate::store::cloud_options::{Opening, Unusable};
+use super::http::retry_config;
+use super::object_store::{BucketClients, LockingClientFactory};
+use super::s3_versions::version_remover;
+use super::settings::{ObjectLockMode, StoreVariables};
+use super::url::BucketProtocol;
+use crate::store::cloud_options::{BucketClientError, BucketClientOptions};
 use ::object_store::aws::{
     AmazonS3Builder, AmazonS3ConfigKey, AwsCredential, Checksum, S3ConditionalPut,
 };
@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 /// The settings passed to `object_store`. Others, such as its built-in container credentials
 /// address, would make it query servers that the user did not configure.
-const PASSED_ON: [&str; 11] = [
+const FORWARDED_VARIABLES: [&str; 11] = [
     "AWS_ACCESS_KEY_ID",
     "AWS_SECRET_ACCESS_KEY",
     "AWS_SESSION_TOKEN",
@@ -31,8 +31,10 @@ const PASSED_ON: [&str; 11] = [
     "AWS_REQUEST_PAYER",
 ];
 
-pub(super) fn clients(opening: Opening<'_>) -> Result<Clients, Unusable> {
-    let Opening {
+pub(super) fn clients(
+    opening: BucketClientOptions<'_>,
+) -> Result<BucketClients, BucketClientError> {
+    let BucketClientOptions {
         bucket,
         variables,
         settings,
@@ -40,7 +42,7 @@ pub(super) fn clients(opening: Opening<'_>) -> Result<Clients, Unusable> {
     } = opening;
     // Disable the metadata service unless the user configures its address.
     let mut builder = AmazonS3Builder::new().with_metadata_endpoint("");
-    for name in PASSED_ON {
+    for name in FORWARDED_VARIABLES {
         if let Some(value) = variables.get(name)
             && let Ok(key) = name.to_ascii_lowercase().parse::<AmazonS3ConfigKey>()
         {
@@ -59,7 +61,7 @@ pub(super) fn clients(opening: Opening<'_>) -> Result<Clients, Unusable> {
     let region = variables.get("AWS_REGION");
     let region = region.or_else(|| variables.get("AWS_DEFAULT_REGION"));
     let endpoint = endpoint.map(String::from);
-    if let Some(endpoint) = endpoint.or_else(|| in_china(region?)) {
+    if let Some(endpoint) = endpoint.or_else(|| china_endpoint(region?)) {
         builder = builder.with_endpoint(match is_virtual {
             true => with_bucket(&endpoint, bucket),
             false => endpoint,
@@ -73,20 +75,20 @@ pub(super) fn clients(opening: Opening<'_>) -> Result<Clients, Unusable> {
         .with_conditional_put(S3ConditionalPut::ETagMatch)
         // Not every store supports bulk deletes, and only a single delete returns the version ID.
         .with_disable_bulk_delete(true)
-        .with_retry(retries())
+        .with_retry(retry_config())
         .with_http_connector(connector.clone());
     let builder = with_identity(builder, variables, settings.credentials.clone());
-    let builder = builder.ok_or(Unusable::NoCredentials)?;
+    let builder = builder.ok_or(BucketClientError::NoCredentials)?;
     let usual = builder.clone().build()?;
     // All clients share one credential cache.
     let builder = builder.with_credentials(usual.credentials().clone());
-    let damaging = builder.clone().with_http_connector(connector.damaging());
+    let damaging = builder.clone().with_http_connector(connector.corrupting());
     let usual = Arc::new(usual);
-    Ok(Clients {
-        removing: Some(removing_versions(usual.clone(), &connector)?),
+    Ok(BucketClients {
+        removing: Some(version_remover(usual.clone(), &connector)?),
         usual,
         damaging: Arc::new(damaging.build()?),
-        locking: Some(locking(builder)),
+        locking: Some(locking_client_factory(builder)),
     })
 }
 
@@ -94,14 +96,14 @@ pub(super) fn clients(opening: Opening<'_>) -> Result<Clients, Unusable> {
 /// would fall back to the metadata service.
 fn with_identity(
     builder: AmazonS3Builder,
-    variables: &Variables,
+    variables: &StoreVariables,
     dir: Option<PathBuf>,
 ) -> Option<AmazonS3Builder> {
     use AmazonS3ConfigKey as Config;
     let both = |first, second| Some((variables.get(first)?, variables.get(second)?));
     if both("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY").is_some() {
         return Some(match dir {
-            Some(dir) => builder.with_credentials(Arc::new(Rotated(dir))),
+            Some(dir) => builder.with_credentials(Arc::new(RotatingCredentials(dir))),
             None => builder,
         });
     }
@@ -122,19 +124,19 @@ fn with_identity(
 
 /// Rereads the keys from a directory, because they can be rotated during an upload.
 #[derive(Debug)]
-struct Rotated(PathBuf);
+struct RotatingCredentials(PathBuf);
 
 #[async_trait]
-impl CredentialProvider for Rotated {
+impl CredentialProvider for RotatingCredentials {
     type Credential = AwsCredential;
 
     async fn get_credential(&self) -> ::object_store::Result<Arc<AwsCredential>> {
-        let variables = Variables::read(Some(&self.0)).map_err(|error| Error::Generic {
+        let variables = StoreVariables::read(Some(&self.0)).map_err(|error| Error::Generic {
             store: "S3",
             source: error.into(),
         })?;
         variables
-            .check(Protocol::S3)
+            .check(BucketProtocol::S3)
             .map_err(|problem| Error::Generic {
                 store: "S3",
                 source: problem.into(),
@@ -150,11 +152,11 @@ impl CredentialProvider for Rotated {
 
 /// Returns a factory that builds one client per lock time, because only a client's default headers
 /// are signed.
-fn locking(builder: AmazonS3Builder) -> Locking {
+fn locking_client_factory(builder: AmazonS3Builder) -> LockingClientFactory {
     Box::new(move |lock, until| {
         let mode = match lock {
-            Lock::Compliance => "COMPLIANCE",
-            Lock::Governance | Lock::None => "GOVERNANCE",
+            ObjectLockMode::Compliance => "COMPLIANCE",
+            ObjectLockMode::Governance | ObjectLockMode::None => "GOVERNANCE",
         };
         let until = until.strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
         let mut headers = HeaderMap::new();
@@ -176,7 +178,7 @@ fn locking(builder: AmazonS3Builder) -> Locking {
 
 /// Returns the endpoint of a China region, which `object_store` does not know.
 /// <https://docs.amazonaws.cn/en_us/general/latest/gr/endpoints-arns.html>
-fn in_china(region: &str) -> Option<String> {
+fn china_endpoint(region: &str) -> Option<String> {
     let is_there = region.starts_with("cn-");
     is_there.then(|| format!("https://s3.{region}.amazonaws.com.cn"))
 }
@@ -196,20 +198,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn without_credentials_and_without_a_choice_no_server_is_asked_for_them() {
+    fn missing_credentials_do_not_query_metadata_service() {
         let builder = AmazonS3Builder::new();
-        assert!(with_identity(builder, &Variables::default(), None).is_none());
+        assert!(with_identity(builder, &StoreVariables::default(), None).is_none());
     }
 
     #[test]
     fn regions_in_china_have_another_domain() {
-        assert_eq!(in_china("eu-central-1"), None);
-        let endpoint = in_china("cn-north-1").unwrap();
+        assert_eq!(china_endpoint("eu-central-1"), None);
+        let endpoint = china_endpoint("cn-north-1").unwrap();
         assert_eq!(endpoint, "https://s3.cn-north-1.amazonaws.com.cn");
     }
 
     #[test]
-    fn the_bucket_is_in_the_name_of_the_host_once() {
+    fn bucket_is_prepended_to_host_once() {
         for endpoint in [
             "https://oss.example:9000",
             "https://backups.oss.example:9000",

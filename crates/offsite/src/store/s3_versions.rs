@@ -1,7 +1,7 @@
 //! Deletes individual object versions from an S3-compatible store.
 
-use super::http::Connector;
-use super::object_store::Removing;
+use super::http::StoreConnector;
+use super::object_store::VersionRemover;
 use ::object_store::Error;
 use ::object_store::aws::AmazonS3;
 use ::object_store::client::{ClientOptions, HttpConnector, HttpRequestBody};
@@ -13,15 +13,15 @@ use http_body_util::{BodyExt, Limited};
 use std::sync::Arc;
 use std::time::Duration;
 
-const SIGNED_FOR: Duration = Duration::from_secs(60);
+const SIGNATURE_VALIDITY: Duration = Duration::from_secs(60);
 const MAX_ERROR_BYTES: usize = 64 << 10;
 
 /// Signs the request by hand, because `object_store` cannot delete a version:
 /// <https://docs.aws.amazon.com/AmazonS3/latest/API/API_DeleteObject.html>
-pub(super) fn removing_versions(
+pub(super) fn version_remover(
     store: Arc<AmazonS3>,
-    connector: &Connector,
-) -> Result<Removing, Error> {
+    connector: &StoreConnector,
+) -> Result<VersionRemover, Error> {
     let client = connector.connect(&ClientOptions::new())?;
     Ok(Box::new(move |path, version, overrules| {
         let (store, client) = (store.clone(), client.clone());
@@ -34,7 +34,7 @@ pub(super) fn removing_versions(
                 request = request.header(&name, &value);
                 options = options.with_signed_header(name, value);
             }
-            let url = store.signed_url_opts(Method::DELETE, &path, SIGNED_FOR, &options);
+            let url = store.signed_url_opts(Method::DELETE, &path, SIGNATURE_VALIDITY, &options);
             let request = request.uri(url.await?.as_str());
             let request = request.body(HttpRequestBody::empty()).map_err(failed)?;
             let answer = client.execute(request).await.map_err(failed)?;

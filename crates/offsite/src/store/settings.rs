@@ -1,6 +1,6 @@
 //! Loads the credentials, endpoint and limits of a store.
 
-use super::url::{Protocol, UrlError};
+use super::url::{BucketProtocol, DestinationError};
 use crate::store::env_values::{InvalidVariable, check};
 use disk::regular_file::read_small;
 use serde::{Deserialize, Serialize};
@@ -12,7 +12,7 @@ use std::str::FromStr;
 /// Large enough for a certificate bundle.
 const MAX_VALUE_BYTES: u64 = 1 << 20;
 /// Credential variables are replaced as a group, because a mix of two identities never works.
-const IDENTITY: [&str; 20] = [
+const CREDENTIAL_VARIABLES: [&str; 20] = [
     "AWS_ACCESS_KEY_ID",
     "AWS_SECRET_ACCESS_KEY",
     "AWS_SESSION_TOKEN",
@@ -41,14 +41,14 @@ pub struct StoreSettings {
     /// A directory with one file per environment variable, such as a mounted Secret. It overrides
     /// the environment.
     pub credentials: Option<PathBuf>,
-    pub lock: Lock,
+    pub lock: ObjectLockMode,
     pub max_bytes_per_s: Option<u64>,
 }
 
 /// The S3 Object Lock mode, which prevents deleting a backup before it expires.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Lock {
+pub enum ObjectLockMode {
     #[default]
     None,
     /// Users with a special permission can bypass the lock.
@@ -57,20 +57,24 @@ pub enum Lock {
     Compliance,
 }
 
-impl Lock {
-    pub const ALL: [Lock; 3] = [Lock::None, Lock::Governance, Lock::Compliance];
+impl ObjectLockMode {
+    pub const ALL: [ObjectLockMode; 3] = [
+        ObjectLockMode::None,
+        ObjectLockMode::Governance,
+        ObjectLockMode::Compliance,
+    ];
 
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
-            Lock::None => "none",
-            Lock::Governance => "governance",
-            Lock::Compliance => "compliance",
+            ObjectLockMode::None => "none",
+            ObjectLockMode::Governance => "governance",
+            ObjectLockMode::Compliance => "compliance",
         }
     }
 }
 
-impl fmt::Display for Lock {
+impl fmt::Display for ObjectLockMode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name())
     }
@@ -78,41 +82,47 @@ impl fmt::Display for Lock {
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid lock mode {0:?}: expected none, governance or compliance")]
-pub struct LockError(String);
+pub struct ParseObjectLockModeError(String);
 
-impl FromStr for Lock {
-    type Err = LockError;
+impl FromStr for ObjectLockMode {
+    type Err = ParseObjectLockModeError;
 
-    fn from_str(text: &str) -> Result<Self, LockError> {
-        let found = Lock::ALL.into_iter().find(|lock| lock.name() == text);
-        found.ok_or_else(|| LockError(text.chars().take(100).collect()))
+    fn from_str(text: &str) -> Result<Self, ParseObjectLockModeError> {
+        let found = ObjectLockMode::ALL
+            .into_iter()
+            .find(|lock| lock.name() == text);
+        found.ok_or_else(|| ParseObjectLockModeError(text.chars().take(100).collect()))
     }
 }
 
 /// Settings by environment variable name. Does not implement `Debug`, because it holds secrets.
 #[derive(Clone, Default)]
-pub(super) struct Variables(BTreeMap<String, String>);
+pub(super) struct StoreVariables(BTreeMap<String, String>);
 
-impl Variables {
+impl StoreVariables {
     /// Reads the environment, overridden by the files in `dir`.
-    pub(super) fn read(dir: Option<&Path>) -> Result<Self, UrlError> {
+    pub(super) fn read(dir: Option<&Path>) -> Result<Self, DestinationError> {
         let all = std::env::vars_os().filter_map(|(name, value)| {
             Some((name.into_string().ok()?, value.into_string().ok()?))
         });
         let all = all.collect();
-        Variables(all).with(dir)
+        StoreVariables(all).with_overrides(dir)
     }
 
-    fn with(mut self, dir: Option<&Path>) -> Result<Self, UrlError> {
+    fn with_overrides(mut self, dir: Option<&Path>) -> Result<Self, DestinationError> {
         let Some(dir) = dir else {
             return Ok(self);
         };
-        let files = files(dir).map_err(|source| UrlError::Credentials {
+        let files = files(dir).map_err(|source| DestinationError::Credentials {
             dir: dir.into(),
             problem: source.to_string(),
         })?;
-        if files.keys().any(|name| IDENTITY.contains(&name.as_str())) {
-            self.0.retain(|name, _| !IDENTITY.contains(&name.as_str()));
+        if files
+            .keys()
+            .any(|name| CREDENTIAL_VARIABLES.contains(&name.as_str()))
+        {
+            self.0
+                .retain(|name, _| !CREDENTIAL_VARIABLES.contains(&name.as_str()));
         }
         self.0.extend(files);
         Ok(self)
@@ -121,7 +131,7 @@ impl Variables {
     #[cfg(test)]
     pub(super) fn from_pairs(all: &[(&str, &str)]) -> Self {
         let all = all.iter();
-        Variables(all.map(|(n, v)| (n.to_string(), v.to_string())).collect())
+        StoreVariables(all.map(|(n, v)| (n.to_string(), v.to_string())).collect())
     }
 
     /// Returns a value without surrounding whitespace or a byte-order mark. Empty counts as unset.
@@ -131,7 +141,7 @@ impl Variables {
     }
 
     /// Validates all settings that apply to a protocol.
-    pub(super) fn check(&self, protocol: Protocol) -> Result<(), InvalidVariable> {
+    pub(super) fn check(&self, protocol: BucketProtocol) -> Result<(), InvalidVariable> {
         let mut all = self.0.iter();
         all.try_for_each(|(name, value)| check(protocol, name, trimmed(value)))
     }
@@ -165,8 +175,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_wins_over_the_environment_and_identities_are_not_mixed() {
-        let environment = Variables::from_pairs(&[
+    fn directory_overrides_environment_without_mixing_credentials() {
+        let environment = StoreVariables::from_pairs(&[
             ("AWS_ACCESS_KEY_ID", "other"),
             ("AWS_SESSION_TOKEN", "other"),
             ("AWS_REGION", "eu-west-1"),
@@ -185,8 +195,8 @@ mod tests {
             let link = dir.path().join(name);
             std::os::unix::fs::symlink(format!("..data/{name}"), link).unwrap();
         }
-        let read = environment.with(Some(dir.path())).unwrap();
-        let expected = Variables::from_pairs(&[
+        let read = environment.with_overrides(Some(dir.path())).unwrap();
+        let expected = StoreVariables::from_pairs(&[
             ("AWS_ACCESS_KEY_ID", "node"),
             ("AWS_ENDPOINT_URL", "https://b"),
             ("AWS_REGION", "eu-west-1"),
@@ -198,9 +208,9 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_does_not_exist_is_named() {
-        let error = Variables::from_pairs(&[])
-            .with(Some(Path::new("/nowhere")))
+    fn error_names_missing_directory() {
+        let error = StoreVariables::from_pairs(&[])
+            .with_overrides(Some(Path::new("/nowhere")))
             .err();
         let error = error.unwrap().to_string();
         assert!(error.contains("/nowhere"), "{error}");

@@ -8,7 +8,7 @@ use std::str::FromStr;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StoreUrl {
     Bucket {
-        protocol: Protocol,
+        protocol: BucketProtocol,
         /// Azure calls it a container.
         bucket: String,
         prefix: String,
@@ -17,31 +17,35 @@ pub enum StoreUrl {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Protocol {
+pub enum BucketProtocol {
     S3,
     Azure,
     Google,
 }
 
-impl Protocol {
-    const ALL: [Protocol; 3] = [Protocol::S3, Protocol::Azure, Protocol::Google];
+impl BucketProtocol {
+    const ALL: [BucketProtocol; 3] = [
+        BucketProtocol::S3,
+        BucketProtocol::Azure,
+        BucketProtocol::Google,
+    ];
 
     fn scheme(self) -> &'static str {
         match self {
-            Protocol::S3 => "s3",
-            Protocol::Azure => "az",
-            Protocol::Google => "gs",
+            BucketProtocol::S3 => "s3",
+            BucketProtocol::Azure => "az",
+            BucketProtocol::Google => "gs",
         }
     }
 
     /// Returns the most common credential variables, for error messages.
     fn usual_settings(self) -> &'static str {
         match self {
-            Protocol::S3 => "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
-            Protocol::Azure => {
+            BucketProtocol::S3 => "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
+            BucketProtocol::Azure => {
                 "AZURE_STORAGE_CONNECTION_STRING, or AZURE_STORAGE_ACCOUNT and AZURE_STORAGE_KEY"
             }
-            Protocol::Google => "GOOGLE_APPLICATION_CREDENTIALS",
+            BucketProtocol::Google => "GOOGLE_APPLICATION_CREDENTIALS",
         }
     }
 }
@@ -49,7 +53,7 @@ impl Protocol {
 /// An invalid destination URL, or invalid settings for it.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum UrlError {
+pub enum DestinationError {
     #[error(
         "{0:?} is not a valid destination: expected s3://BUCKET/PREFIX, \
          az://CONTAINER/PREFIX, gs://BUCKET/PREFIX or file:///DIRECTORY"
@@ -63,7 +67,10 @@ pub enum UrlError {
     #[error(
         "no credentials found for {place}; set {}", .protocol.usual_settings()
     )]
-    NoCredentials { place: String, protocol: Protocol },
+    NoCredentials {
+        place: String,
+        protocol: BucketProtocol,
+    },
     #[error("cannot read the credentials in {}: {problem}", .dir.display())]
     Credentials { dir: PathBuf, problem: String },
     #[error("cannot lock backups in {0}: object lock is only supported on S3-compatible storage")]
@@ -73,19 +80,24 @@ pub enum UrlError {
 }
 
 impl FromStr for StoreUrl {
-    type Err = UrlError;
+    type Err = DestinationError;
 
-    fn from_str(text: &str) -> Result<Self, UrlError> {
+    fn from_str(text: &str) -> Result<Self, DestinationError> {
         let shown = |text: &str| text.chars().take(200).collect::<String>();
-        let unknown = || UrlError::Unknown(shown(text));
+        let unknown = || DestinationError::Unknown(shown(text));
         let (scheme, rest) = text.trim().split_once(':').ok_or_else(unknown)?;
         let scheme = scheme.to_ascii_lowercase();
-        let protocol = Protocol::ALL.into_iter().find(|one| one.scheme() == scheme);
+        let protocol = BucketProtocol::ALL
+            .into_iter()
+            .find(|one| one.scheme() == scheme);
         match (protocol, scheme.as_str()) {
             (Some(protocol), _) => {
                 let rest = rest.strip_prefix("//").unwrap_or(rest).trim_matches('/');
                 if let Some((_, host)) = rest.split_once('@') {
-                    return Err(UrlError::Secret(format!("{scheme}://…@{}", shown(host))));
+                    return Err(DestinationError::Secret(format!(
+                        "{scheme}://…@{}",
+                        shown(host)
+                    )));
                 }
                 let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
                 let is_name = |char: char| char.is_ascii_alphanumeric() || ".-_:".contains(char);
@@ -136,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_place_is_read_as_people_write_it() {
+    fn parses_destination_urls() {
         let shown = |text: &str| text.parse::<StoreUrl>().map(|place| place.to_string());
         for (text, expected) in [
             ("s3://backups", "s3://backups"),
@@ -159,13 +171,18 @@ mod tests {
             "s3://a b/c",
             "/mnt",
         ] {
-            assert!(matches!(shown(text), Err(UrlError::Unknown(_))), "{text}");
+            assert!(
+                matches!(shown(text), Err(DestinationError::Unknown(_))),
+                "{text}"
+            );
         }
     }
 
     #[test]
-    fn a_password_in_a_url_is_refused_and_not_shown() {
+    fn password_in_url_is_rejected_and_redacted() {
         let error = "s3://key:geheim@backups/x".parse::<StoreUrl>().unwrap_err();
-        assert!(matches!(error, UrlError::Secret(_)) && !error.to_string().contains("geheim"));
+        assert!(
+            matches!(error, DestinationError::Secret(_)) && !error.to_string().contains("geheim")
+        );
     }
 }

@@ -1,30 +1,32 @@
 //! Uploads a verified backup. An upload never affects the local backups.
 
-use crate::encryption::{Recipients, Sealing};
+use crate::encryption::{ObjectEncoder, Recipients};
 use crate::format::{
-    Beside, Extents, File, Head, Keep, Key, Kind, Lifetime, LineageId, Manifest, Marks, Pack,
-    UNIT_BYTES, rows, sum_of,
+    CompanionObject, CoveredPeriods, ExtentMapBuilder, LineageId, Manifest, ManifestFile,
+    ManifestHeader, ManifestPack, OffsiteKey, OffsiteObjectKind, OffsiteRetention, UNIT_BYTES,
+    UploadLifetime, short_sha256, to_ranges,
 };
-use crate::lifecycle::EarlyRule;
+use crate::lifecycle::PrematureExpiryRule;
 use crate::mount_check;
 use crate::pack_state::StoredPack;
-use crate::signing::Signer;
-use crate::store::{Put, Store};
-use crate::upload::health::Health;
-use crate::upload::reconcile::{Resumed, is_built_again, resume};
-use crate::upload::source_check::Proof;
-use crate::upload_error::CopyError;
+use crate::signing::ManifestSigner;
+use crate::store::{PutOutcome, Store};
+use crate::upload::health::OffsiteHealth;
+use crate::upload::reconcile::{ReconciledState, is_new_incarnation, reconcile_state};
+use crate::upload::source_check::SourceHasher;
+use crate::upload_error::UploadError;
 use crate::upload_state::{
-    Entry, HashKey, Known, LastCopy, Noting, Sent, State, UNUSED, Writing, random_id, units_of,
+    LastUpload, ManifestDigest, PendingManifest, UNUSED, UnitEntry, UnitEntryReader,
+    UnitEntryWriter, UnitHashKey, UploadState, random_id, unit_count,
 };
 use bytes::Bytes;
-use disk::direct_read::DeviceFile;
-use disk::progress::Monitor;
-use etcd_file::Part;
-use etcd_file::bolt::{Bolt, unused_blocks_with_few_reads};
+use disk::direct_read::UncachedFile;
+use disk::progress::ProgressMonitor;
+use etcd_file::FilePrefix;
+use etcd_file::bolt::{BoltFile, unused_blocks_sequential};
 use etcd_file::snapshot_file::Trailer;
 use jiff::Timestamp;
-use repository::directory::{Backup, Repository};
+use repository::directory::{Repository, StoredBackup};
 use ring::digest::{SHA256, digest};
 use std::collections::{BTreeMap, HashMap};
 use std::io::{self, Read};
@@ -38,11 +40,11 @@ const PACK_BYTES: usize = 4 << 20;
 const FRAME_UNITS: usize = 64;
 const FRAME_BYTES: usize = FRAME_UNITS * UNIT_BYTES;
 
-pub struct Settings<'s> {
+pub struct UploadSettings<'s> {
     /// `None` disables encryption, for a directory whose readers are trusted.
     pub recipients: Option<&'s Recipients>,
-    pub keep: Keep,
-    pub signer: &'s Signer,
+    pub keep: OffsiteRetention,
+    pub signer: &'s ManifestSigner,
     /// The node's logbook, or empty.
     pub logbook: String,
     /// Upload only if part of the last off-site backup is lost.
@@ -50,49 +52,49 @@ pub struct Settings<'s> {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Copied {
-    pub copy: LastCopy,
+pub struct UploadOutcome {
+    pub copy: LastUpload,
     pub expires: Timestamp,
     /// The total size of the new objects.
     pub sent_bytes: u64,
     pub sent_objects: u64,
     /// Whether the backup had already been uploaded.
     pub existed: bool,
-    pub health: Health,
+    pub health: OffsiteHealth,
     /// When the encryption keys last changed.
     pub key_since: Option<Timestamp>,
 }
 
 /// Uploads a backup. `states` holds the state directories of all destinations. After a failure, the
 /// next call resumes the upload.
-pub fn copy(
-    backup: &Backup,
+pub fn upload_backup(
+    backup: &StoredBackup,
     store: &dyn Store,
     states: &Path,
-    settings: &Settings<'_>,
+    settings: &UploadSettings<'_>,
     now: Timestamp,
-    monitor: &dyn Monitor,
-) -> Result<Copied, CopyError> {
+    monitor: &dyn ProgressMonitor,
+) -> Result<UploadOutcome, UploadError> {
     let dir = state_dir(states, &store.name());
-    copy_in(&dir, None, backup, store, settings, now, monitor)
+    upload_with_state(&dir, None, backup, store, settings, now, monitor)
 }
 
 /// Uploads a backup with the state in `dir`. `former` is the lineage to use for a previous
 /// incarnation's final backup, which is retained longer.
-pub(crate) fn copy_in(
+pub(crate) fn upload_with_state(
     dir: &Path,
     former: Option<LineageId>,
-    backup: &Backup,
+    backup: &StoredBackup,
     store: &dyn Store,
-    settings: &Settings<'_>,
+    settings: &UploadSettings<'_>,
     now: Timestamp,
-    monitor: &dyn Monitor,
-) -> Result<Copied, CopyError> {
+    monitor: &dyn ProgressMonitor,
+) -> Result<UploadOutcome, UploadError> {
     // Concurrent uploads would be correct, but would cost twice as much.
     let _lock = Repository::create(dir)?.lock()?;
     mount_check::check(store, dir)?;
-    let mut shipment = Shipment::begin(backup, store, dir, settings, now, former, monitor)?;
-    if let Some(copied) = shipment.done_before() {
+    let mut shipment = UploadSession::begin(backup, store, dir, settings, now, former, monitor)?;
+    if let Some(copied) = shipment.existing_upload() {
         return Ok(copied);
     }
     shipment.send_files(monitor)?;
@@ -101,9 +103,9 @@ pub(crate) fn copy_in(
 
 /// Returns the last upload to a destination and the health of all, according to the local state.
 #[must_use]
-pub(crate) fn last_in(states: &Path, place: &str) -> Option<(LastCopy, Health)> {
-    let state = State::read(&state_dir(states, place))?;
-    let health = Health::of(&state);
+pub(crate) fn load_last_upload(states: &Path, place: &str) -> Option<(LastUpload, OffsiteHealth)> {
+    let state = UploadState::read(&state_dir(states, place))?;
+    let health = OffsiteHealth::from_state(&state);
     Some((state.last?, health))
 }
 
@@ -112,16 +114,16 @@ pub(crate) fn state_dir(states: &Path, place: &str) -> PathBuf {
     states.join(name.as_str().get(..16).unwrap_or_default())
 }
 
-struct Shipment<'s> {
-    backup: &'s Backup,
+struct UploadSession<'s> {
+    backup: &'s StoredBackup,
     store: &'s dyn Store,
     dir: &'s Path,
-    settings: &'s Settings<'s>,
-    state: State,
-    hash_key: HashKey,
-    lifetime: Lifetime,
+    settings: &'s UploadSettings<'s>,
+    state: UploadState,
+    hash_key: UnitHashKey,
+    lifetime: UploadLifetime,
     /// The marks to store once the upload completes.
-    marks: Marks,
+    marks: CoveredPeriods,
     now: Timestamp,
     /// Whether the last off-site backup is intact.
     is_last_whole: bool,
@@ -130,7 +132,7 @@ struct Shipment<'s> {
     index_of: HashMap<u32, u32>,
     open: Option<OpenPack>,
     map: Vec<u8>,
-    files: Vec<File>,
+    files: Vec<ManifestFile>,
     sent_bytes: u64,
     sent_objects: u64,
 }
@@ -138,29 +140,29 @@ struct Shipment<'s> {
 /// A pack that is being filled.
 struct OpenPack {
     number: u32,
-    sealing: Sealing,
+    sealing: ObjectEncoder,
     frame: Vec<u8>,
     units: u64,
 }
 
-impl<'s> Shipment<'s> {
+impl<'s> UploadSession<'s> {
     fn begin(
-        backup: &'s Backup,
+        backup: &'s StoredBackup,
         store: &'s dyn Store,
         dir: &'s Path,
-        settings: &'s Settings<'s>,
+        settings: &'s UploadSettings<'s>,
         now: Timestamp,
         former: Option<LineageId>,
-        monitor: &dyn Monitor,
-    ) -> Result<Self, CopyError> {
+        monitor: &dyn ProgressMonitor,
+    ) -> Result<Self, UploadError> {
         let record = &backup.record;
-        let cluster = cluster_of(backup)?;
-        let state_error = |source| CopyError::State {
+        let cluster = parse_cluster_id(backup)?;
+        let state_error = |source| UploadError::State {
             dir: dir.into(),
             source,
         };
         let recipients = settings.recipients.map_or("", Recipients::fingerprint);
-        let earlier = State::read(dir);
+        let earlier = UploadState::read(dir);
         let key_since = earlier.as_ref().and_then(|earlier| {
             let is_same = earlier.recipients == recipients;
             if is_same {
@@ -170,7 +172,7 @@ impl<'s> Shipment<'s> {
             }
         });
         let fresh = || {
-            let state = State::new(cluster, &record.node, recipients, former);
+            let state = UploadState::new(cluster, &record.node, recipients, former);
             let mut state = state.map_err(state_error)?;
             state.key_since = key_since;
             Ok(state)
@@ -178,29 +180,29 @@ impl<'s> Shipment<'s> {
         let kept = earlier.filter(|state| {
             let is_right = former.is_none_or(|lineage| state.holder().lineage == lineage);
             is_right
-                && state.is_of(cluster, &record.node, recipients)
-                && !is_built_again(state, backup)
+                && state.belongs_to(cluster, &record.node, recipients)
+                && !is_new_incarnation(state, backup)
         });
         let state = match kept {
             Some(state) => state,
             None => fresh()?,
         };
-        let Resumed {
+        let ReconciledState {
             mut state,
             is_last_whole,
-        } = resume(state, fresh, store, dir, now, monitor)?;
+        } = reconcile_state(state, fresh, store, dir, now, monitor)?;
         let hash_key = state.hash_key().ok_or_else(|| {
             state_error(io::Error::other(
                 "the stored hash key is invalid. Delete that directory to reset the upload state",
             ))
         })?;
-        state.begin_lock(store.lock());
+        state.begin_lock(store.lock_mode());
         let mut marks = state.marks.clone();
         let lifetime = match former {
-            Some(_) => Lifetime::of_former(now),
-            None => settings.keep.lifetime(now, &mut marks),
+            Some(_) => UploadLifetime::for_final_backup(now),
+            None => settings.keep.assign_lifetime(now, &mut marks),
         };
-        Ok(Shipment {
+        Ok(UploadSession {
             backup,
             store,
             dir,
@@ -221,44 +223,44 @@ impl<'s> Shipment<'s> {
         })
     }
 
-    fn done_before(&self) -> Option<Copied> {
+    fn existing_upload(&self) -> Option<UploadOutcome> {
         let copy = self.state.last.clone()?;
-        let key = Key::parse_short(&copy.manifest)?;
+        let key = OffsiteKey::parse_relative(&copy.manifest)?;
         let is_enough = self.settings.only_if_lost || copy.backup == self.backup.name();
-        (is_enough && self.is_last_whole).then_some(Copied {
+        (is_enough && self.is_last_whole).then_some(UploadOutcome {
             copy,
             expires: key.expires,
             sent_bytes: 0,
             sent_objects: 0,
             existed: true,
-            health: Health::of(&self.state),
+            health: OffsiteHealth::from_state(&self.state),
             key_since: self.state.key_since,
         })
     }
 
-    fn state_error(&self) -> impl Fn(io::Error) -> CopyError + use<> {
+    fn state_error(&self) -> impl Fn(io::Error) -> UploadError + use<> {
         let dir = self.dir.to_path_buf();
-        move |source| CopyError::State {
+        move |source| UploadError::State {
             dir: dir.clone(),
             source,
         }
     }
 
-    fn send_files(&mut self, monitor: &dyn Monitor) -> Result<(), CopyError> {
+    fn send_files(&mut self, monitor: &dyn ProgressMonitor) -> Result<(), UploadError> {
         let backup = self.backup;
         // Open all files first, because retention can delete the backup during a long upload.
         let mut files = Vec::new();
         for name in backup.record.sha256.keys() {
             // The block hashes are recomputed on download.
             if name != repository::directory::block_hashes::FILE {
-                files.push((name, DeviceFile::open(&backup.path(name))?));
+                files.push((name, UncachedFile::open(&backup.path(name))?));
             }
         }
         for (name, file) in files {
             let mut unused = Vec::new();
             let mut bytes = file.size_bytes;
             if backup.path(name) == backup.snapshot() {
-                (unused, bytes) = self.unused_of(&file)?;
+                (unused, bytes) = self.find_unused_ranges(&file)?;
             }
             monitor.step("uploading", bytes);
             self.send_file(name, file, bytes, &unused, monitor)?;
@@ -270,18 +272,21 @@ impl<'s> Shipment<'s> {
     }
 
     /// Returns the unused byte ranges of a database, and its length without the SHA-256 trailer.
-    fn unused_of(&self, file: &DeviceFile) -> Result<(Vec<Range<u64>>, u64), CopyError> {
-        let problem = |problem: String| CopyError::Backup {
+    fn find_unused_ranges(
+        &self,
+        file: &UncachedFile,
+    ) -> Result<(Vec<Range<u64>>, u64), UploadError> {
+        let problem = |problem: String| UploadError::Backup {
             name: self.backup.name().into(),
             problem: format!("the database is corrupt or unreadable: {problem}"),
         };
-        let data_bytes = match Trailer::of(file.size_bytes) {
+        let data_bytes = match Trailer::from_file_size(file.size_bytes) {
             Trailer::Present { data_bytes } => data_bytes,
             _ => file.size_bytes,
         };
-        let data = Part::first(file, data_bytes);
-        let bolt = Bolt::open(&data).map_err(|error| problem(error.to_string()))?;
-        let unused = unused_blocks_with_few_reads(&bolt, UNIT_BYTES as u64);
+        let data = FilePrefix::new(file, data_bytes);
+        let bolt = BoltFile::open(&data).map_err(|error| problem(error.to_string()))?;
+        let unused = unused_blocks_sequential(&bolt, UNIT_BYTES as u64);
         Ok((
             unused.map_err(|error| problem(error.to_string()))?,
             data_bytes,
@@ -291,29 +296,29 @@ impl<'s> Shipment<'s> {
     fn send_file(
         &mut self,
         name: &str,
-        file: DeviceFile,
+        file: UncachedFile,
         bytes: u64,
         unused: &[Range<u64>],
-        monitor: &dyn Monitor,
-    ) -> Result<(), CopyError> {
+        monitor: &dyn ProgressMonitor,
+    ) -> Result<(), UploadError> {
         let file_bytes = file.size_bytes;
-        let read_error = |error: io::Error| CopyError::Backup {
+        let read_error = |error: io::Error| UploadError::Backup {
             name: self.backup.name().into(),
             problem: format!("{name}: {error}"),
         };
         let state_error = self.state_error();
         let role = name.replace(self.backup.name(), "");
-        let (expires, lock) = (self.lifetime.manifest_expires, self.store.lock());
-        let lasting = self.state.lasting(expires, lock, self.settings.keep);
-        let mut known = Known::of(&self.state, self.dir, &role);
-        let mut noting = Noting::new(self.dir).map_err(&state_error)?;
+        let (expires, lock) = (self.lifetime.manifest_expires, self.store.lock_mode());
+        let lasting = self.state.reusable_packs(expires, lock, self.settings.keep);
+        let mut known = UnitEntryReader::open(&self.state, self.dir, &role);
+        let mut noting = UnitEntryWriter::new(self.dir).map_err(&state_error)?;
         let mut reader = file.into_reader();
         let mut unused = unused.iter().peekable();
-        let mut extents = Extents::default();
+        let mut extents = ExtentMapBuilder::default();
         let mut hashes = blake3::Hasher::new();
-        let mut proof = Proof::of(self.backup, name);
+        let mut proof = SourceHasher::for_file(self.backup, name);
         let mut unit = [0; UNIT_BYTES];
-        for index in 0..units_of(bytes) {
+        for index in 0..unit_count(bytes) {
             let start = index * UNIT_BYTES as u64;
             let length = (bytes - start).min(UNIT_BYTES as u64) as usize;
             let unit = unit.get_mut(..length).unwrap_or_default();
@@ -323,7 +328,7 @@ impl<'s> Shipment<'s> {
             while unused.next_if(|range| range.end <= start).is_some() {}
             let is_unused = unused.peek().is_some_and(|range| range.start <= start);
             let entry = if is_unused {
-                Entry::UNUSED
+                UnitEntry::UNUSED
             } else {
                 let hash = self.hash_key.hash(unit);
                 let stored = known
@@ -332,9 +337,9 @@ impl<'s> Shipment<'s> {
                     .find(|entry| entry.hash == hash && lasting.contains(&entry.pack));
                 let entry = match stored {
                     Some(entry) => entry,
-                    None => self.add(unit, hash)?,
+                    None => self.add_unit(unit, hash)?,
                 };
-                let pack = self.index_of(entry.pack);
+                let pack = self.manifest_index(entry.pack);
                 extents.push(index, pack, entry.place.into());
                 entry
             };
@@ -347,26 +352,26 @@ impl<'s> Shipment<'s> {
                 self.send_pack(open, &BTreeMap::from([(role.clone(), begun)]))?;
             }
             if monitor.advance(length as u64).is_break() {
-                return Err(CopyError::Stopped);
+                return Err(UploadError::Stopped);
             }
         }
         let mut trailer = Vec::new();
         reader.read_to_end(&mut trailer).map_err(&read_error)?;
         proof.update(&trailer);
         // Do not complete the upload if the file was corrupted after its verification.
-        if !proof.holds(self.backup, name) {
-            return Err(CopyError::Backup {
+        if !proof.matches_metadata(self.backup, name) {
+            return Err(UploadError::Backup {
                 name: self.backup.name().into(),
                 problem: format!("{name} is corrupt: it has changed since it was verified"),
             });
         }
         // The SHA-256 trailer of a snapshot is not stored.
-        for _ in units_of(bytes)..units_of(file_bytes) {
+        for _ in unit_count(bytes)..unit_count(file_bytes) {
             hashes.update(&UNUSED);
         }
         let (map, count) = extents.finish();
         self.map.extend_from_slice(&map);
-        self.files.push(File {
+        self.files.push(ManifestFile {
             name: name.into(),
             bytes: file_bytes,
             extents: count,
@@ -378,7 +383,7 @@ impl<'s> Shipment<'s> {
     }
 
     /// Returns the index of a pack in the manifest, adding the pack if necessary.
-    fn index_of(&mut self, pack: u32) -> u32 {
+    fn manifest_index(&mut self, pack: u32) -> u32 {
         let next = u32::try_from(self.used.len()).unwrap_or(u32::MAX);
         *self.index_of.entry(pack).or_insert_with(|| {
             self.used.push(pack);
@@ -387,13 +392,13 @@ impl<'s> Shipment<'s> {
     }
 
     /// Appends a unit to the open pack.
-    fn add(&mut self, unit: &[u8], hash: [u8; 16]) -> Result<Entry, CopyError> {
+    fn add_unit(&mut self, unit: &[u8], hash: [u8; 16]) -> Result<UnitEntry, UploadError> {
         debug_assert_ne!(hash, UNUSED);
         let open = match &mut self.open {
             Some(open) => open,
             none => none.insert(OpenPack {
                 number: self.state.next_pack(),
-                sealing: Sealing::new(self.settings.recipients).map_err(CopyError::Seal)?,
+                sealing: ObjectEncoder::new(self.settings.recipients).map_err(UploadError::Seal)?,
                 frame: Vec::with_capacity(FRAME_BYTES),
                 units: 0,
             }),
@@ -405,10 +410,10 @@ impl<'s> Shipment<'s> {
         open.frame
             .resize(open.frame.len().next_multiple_of(UNIT_BYTES), 0);
         if open.frame.len() >= FRAME_BYTES {
-            open.sealing.add(&open.frame).map_err(CopyError::Seal)?;
+            open.sealing.add(&open.frame).map_err(UploadError::Seal)?;
             open.frame.clear();
         }
-        Ok(Entry {
+        Ok(UnitEntry {
             hash,
             pack: open.number,
             place,
@@ -425,29 +430,29 @@ impl<'s> Shipment<'s> {
         &mut self,
         mut open: OpenPack,
         begun: &BTreeMap<String, crate::upload_state::UnitsFile>,
-    ) -> Result<(), CopyError> {
+    ) -> Result<(), UploadError> {
         if !open.frame.is_empty() {
-            open.sealing.add(&open.frame).map_err(CopyError::Seal)?;
+            open.sealing.add(&open.frame).map_err(UploadError::Seal)?;
         }
-        let object: Bytes = open.sealing.finish().map_err(CopyError::Seal)?.into();
+        let object: Bytes = open.sealing.finish().map_err(UploadError::Seal)?.into();
         let sha256 = hex(digest(&SHA256, &object).as_ref());
         let mut key = self.random_key()?;
         // A retry after a lost response finds the object present. The node may lack permission to
         // read and compare it, so use a new name.
-        if self.store.put(&key.to_string(), object.clone())? == Put::Exists {
+        if self.store.put(&key.to_string(), object.clone())? == PutOutcome::Exists {
             key = self.random_key()?;
             self.put(&key, object.clone())?;
         } else {
-            self.count(&object);
+            self.count_sent(&object);
         }
         let pack = StoredPack {
-            key: key.short(),
+            key: key.relative_name(),
             bytes: object.len() as u64,
             sha256,
             units: open.units,
             seen_at: Some(self.now),
             sent_at: Some(self.now),
-            lock: self.store.lock(),
+            lock: self.store.lock_mode(),
             ..StoredPack::default()
         };
         self.state.add_pack(open.number, pack);
@@ -456,18 +461,18 @@ impl<'s> Shipment<'s> {
         noted.write(self.dir).map_err(self.state_error())
     }
 
-    fn random_key(&self) -> Result<Key, CopyError> {
+    fn random_key(&self) -> Result<OffsiteKey, UploadError> {
         let id = random_id().map_err(self.state_error())?;
-        Ok(self.key(Kind::Pack { id }, self.lifetime.packs_expire))
+        Ok(self.key(OffsiteObjectKind::Pack { id }, self.lifetime.packs_expire))
     }
 
-    fn count(&mut self, object: &Bytes) {
+    fn count_sent(&mut self, object: &Bytes) {
         self.sent_bytes += object.len() as u64;
         self.sent_objects += 1;
     }
 
-    fn key(&self, kind: Kind, expires: Timestamp) -> Key {
-        Key {
+    fn key(&self, kind: OffsiteObjectKind, expires: Timestamp) -> OffsiteKey {
+        OffsiteKey {
             class: self.lifetime.class,
             holder: self.state.holder(),
             expires,
@@ -476,33 +481,33 @@ impl<'s> Shipment<'s> {
         }
     }
 
-    fn put(&mut self, key: &Key, object: Bytes) -> Result<(), CopyError> {
+    fn put(&mut self, key: &OffsiteKey, object: Bytes) -> Result<(), UploadError> {
         let name = key.to_string();
         let bytes = object.len() as u64;
-        if self.store.put(&name, object.clone())? == Put::Exists {
+        if self.store.put(&name, object.clone())? == PutOutcome::Exists {
             // Either an earlier attempt's response was lost, or another writer took the name.
             if self.store.get(&name, bytes)? != object {
-                return Err(CopyError::Taken {
+                return Err(UploadError::Taken {
                     store: self.store.name(),
                     name,
                 });
             }
         }
-        self.count(&object);
+        self.count_sent(&object);
         Ok(())
     }
 
     /// Writes the manifest, which commits the upload.
-    fn finish(mut self) -> Result<Copied, CopyError> {
+    fn finish(mut self) -> Result<UploadOutcome, UploadError> {
         let record = &self.backup.record;
-        let kind = Kind::Manifest {
+        let kind = OffsiteObjectKind::Manifest {
             backup: self.backup.name().into(),
             revision: record.snapshot.revision,
         };
         let key = self.key(kind, self.lifetime.manifest_expires);
         let packs = self.used.iter().filter_map(|number| {
             let pack = self.state.packs.get(number)?;
-            Some(Pack {
+            Some(ManifestPack {
                 key: pack.key.clone(),
                 bytes: pack.bytes,
                 sha256: pack.sha256.clone(),
@@ -510,84 +515,92 @@ impl<'s> Shipment<'s> {
             })
         });
         let record = record.to_json().map_err(io::Error::other);
-        let record = record.map_err(CopyError::Seal)?;
-        let head = Head {
+        let record = record.map_err(UploadError::Seal)?;
+        let head = ManifestHeader {
             version: 0,
-            key: key.short(),
+            key: key.relative_name(),
             record: String::from_utf8_lossy(&record).into_owned(),
             signer: String::new(),
-            hash_key: self.state.hash_key_digits().into(),
+            hash_key: self.state.hash_key_hex().into(),
             packs: packs.collect(),
             files: std::mem::take(&mut self.files),
             logbook: self.settings.logbook.clone(),
         };
-        let manifest = Manifest::write(head, &self.map, self.settings.signer.pair());
-        let manifest = manifest.map_err(|error| CopyError::Seal(error.into()))?;
-        let mut sealing = Sealing::new(self.settings.recipients).map_err(CopyError::Seal)?;
-        sealing.add(&manifest).map_err(CopyError::Seal)?;
-        let object: Bytes = sealing.finish().map_err(CopyError::Seal)?.into();
-        let copy = LastCopy {
+        let manifest = Manifest::encode(head, &self.map, self.settings.signer.key_pair());
+        let manifest = manifest.map_err(|error| UploadError::Seal(error.into()))?;
+        let mut sealing =
+            ObjectEncoder::new(self.settings.recipients).map_err(UploadError::Seal)?;
+        sealing.add(&manifest).map_err(UploadError::Seal)?;
+        let object: Bytes = sealing.finish().map_err(UploadError::Seal)?.into();
+        let copy = LastUpload {
             backup: self.backup.name().into(),
             revision: self.backup.record.snapshot.revision,
             copied_at: self.now,
-            manifest: key.short(),
+            manifest: key.relative_name(),
         };
         self.used.sort_unstable();
-        let writing = Writing {
+        let writing = PendingManifest {
             copy: copy.clone(),
             marks: self.marks.clone(),
-            packs: rows(self.used.iter().copied()),
-            object: Some(Sent {
+            packs: to_ranges(self.used.iter().copied()),
+            object: Some(ManifestDigest {
                 bytes: object.len() as u64,
                 sha256: hex(digest(&SHA256, &object).as_ref()),
             }),
         };
-        self.put_needs(&key, &writing)?;
+        self.put_pack_references(&key, &writing)?;
         self.state.writing = Some(writing.clone());
         self.state.write(self.dir).map_err(self.state_error())?;
         self.put(&key, object)?;
         let (known, expiration) = (self.state.early_rule, self.store.last_expiration());
         let kept = (key.class, self.settings.keep);
-        self.state.early_rule = EarlyRule::after_copy(known, expiration, kept, self.now);
+        self.state.early_rule =
+            PrematureExpiryRule::after_upload(known, expiration, kept, self.now);
         self.state.writing = None;
         self.state.life.clone_from(&self.backup.record.life);
-        self.state.copied(writing);
+        self.state.commit_upload(writing);
         self.state.write(self.dir).map_err(self.state_error())?;
-        self.state.sweep(self.dir).map_err(self.state_error())?;
-        Ok(Copied {
+        self.state
+            .remove_stale_unit_files(self.dir)
+            .map_err(self.state_error())?;
+        Ok(UploadOutcome {
             copy,
             expires: key.expires,
             sent_bytes: self.sent_bytes,
             sent_objects: self.sent_objects,
             existed: false,
-            health: Health::of(&self.state),
+            health: OffsiteHealth::from_state(&self.state),
             key_since: self.state.key_since,
         })
     }
 
     /// Writes the pack references next to a manifest, so that restorability can be checked without
     /// the private key.
-    fn put_needs(&mut self, key: &Key, writing: &Writing) -> Result<(), CopyError> {
-        let mut needs = self.state.needs(writing);
+    fn put_pack_references(
+        &mut self,
+        key: &OffsiteKey,
+        writing: &PendingManifest,
+    ) -> Result<(), UploadError> {
+        let mut needs = self.state.to_pack_references(writing);
         needs.member = Some(self.backup.record.member.id.clone());
         let cluster = self.backup.record.cluster.as_ref();
-        needs.cluster = cluster.map(|cluster| sum_of(cluster.uid.as_bytes()));
+        needs.cluster = cluster.map(|cluster| short_sha256(cluster.uid.as_bytes()));
         let needs = serde_json::to_vec(&needs);
-        let needs = needs.map_err(|error| CopyError::Seal(error.into()))?;
-        let mut packed = Sealing::new(None).map_err(CopyError::Seal)?;
-        packed.add(&needs).map_err(CopyError::Seal)?;
-        let packed: Bytes = packed.finish().map_err(CopyError::Seal)?.into();
-        let name = Beside::Needs.name(&key.to_string());
-        if self.store.put(&name, packed.clone())? == Put::Created {
-            self.count(&packed);
+        let needs = needs.map_err(|error| UploadError::Seal(error.into()))?;
+        let mut packed = ObjectEncoder::new(None).map_err(UploadError::Seal)?;
+        packed.add(&needs).map_err(UploadError::Seal)?;
+        let packed: Bytes = packed.finish().map_err(UploadError::Seal)?.into();
+        let name = CompanionObject::Needs.name(&key.to_string());
+        if self.store.put(&name, packed.clone())? == PutOutcome::Created {
+            self.count_sent(&packed);
         }
         Ok(())
     }
 }
 
-pub(crate) fn cluster_of(backup: &Backup) -> Result<u64, CopyError> {
+pub(crate) fn parse_cluster_id(backup: &StoredBackup) -> Result<u64, UploadError> {
     let cluster = u64::from_str_radix(&backup.record.member.cluster_id, 16);
-    cluster.map_err(|_| CopyError::Backup {
+    cluster.map_err(|_| UploadError::Backup {
         name: backup.name().into(),
         problem: "the metadata has no valid cluster ID".into(),
     })

@@ -1,42 +1,42 @@
 //! Summarizes the health of a node's off-site backups.
 
-use crate::format::Loss;
-use crate::format::{Key, Kind};
-use crate::lifecycle::EarlyRule;
-use crate::upload_state::State;
+use crate::format::ObjectLoss;
+use crate::format::{OffsiteKey, OffsiteObjectKind};
+use crate::lifecycle::PrematureExpiryRule;
+use crate::upload_state::UploadState;
 use jiff::{SignedDuration, Timestamp};
 
 /// How long a loss is reported. The backup itself may not expire for a year.
-const NEWS: SignedDuration = SignedDuration::from_hours(30 * 24);
+const LOSS_REPORT_PERIOD: SignedDuration = SignedDuration::from_hours(30 * 24);
 
 /// What a node knows about its unexpired off-site backups.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Health {
+pub struct OffsiteHealth {
     /// When names and sizes were last compared with a listing.
     pub listed_at: Option<Timestamp>,
     /// When data was last scrubbed. `None` if never; the node may lack read permission.
     pub read_at: Option<Timestamp>,
     /// Newest first.
-    pub lost: Vec<LostCopy>,
+    pub lost: Vec<LostOffsiteBackup>,
     /// The newest backup of another server that uploads to this destination under the same names.
     pub other_server: Option<String>,
-    pub early_rule: Option<EarlyRule>,
+    pub early_rule: Option<PrematureExpiryRule>,
 }
 
 /// An off-site backup that is not restorable.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LostCopy {
+pub struct LostOffsiteBackup {
     /// The name of the backup.
     pub backup: String,
-    pub loss: Loss,
+    pub loss: ObjectLoss,
     pub since: Timestamp,
 }
 
-impl Health {
-    pub(crate) fn of(state: &State) -> Self {
-        let backup = |manifest: &str| match Key::parse_short(manifest)?.kind {
-            Kind::Manifest { backup, .. } => Some(backup),
-            Kind::Pack { .. } => None,
+impl OffsiteHealth {
+    pub(crate) fn from_state(state: &UploadState) -> Self {
+        let backup = |manifest: &str| match OffsiteKey::parse_relative(manifest)?.kind {
+            OffsiteObjectKind::Manifest { backup, .. } => Some(backup),
+            OffsiteObjectKind::Pack { .. } => None,
         };
         let whole = state.copies.iter().filter(|copy| copy.lost.is_none());
         let whole: Vec<_> = whole.filter_map(|copy| backup(&copy.manifest)).collect();
@@ -44,13 +44,13 @@ impl Health {
             let (loss, since) = copy.lost?;
             // A backup that was uploaded again is not lost.
             let backup = backup(&copy.manifest).filter(|backup| !whole.contains(backup))?;
-            Some(LostCopy {
+            Some(LostOffsiteBackup {
                 backup,
                 loss,
                 since,
             })
         });
-        Health {
+        OffsiteHealth {
             listed_at: state.checked.listed_at,
             read_at: state.checked.read_at,
             lost: lost.collect(),
@@ -69,7 +69,7 @@ impl Health {
 
     fn losses(&self, now: Timestamp) -> Option<String> {
         let mut news = self.lost.iter();
-        let newest = news.find(|lost| now.duration_since(lost.since) < NEWS)?;
+        let newest = news.find(|lost| now.duration_since(lost.since) < LOSS_REPORT_PERIOD)?;
         let count = match self.lost.len() {
             1 => "1 off-site backup is not restorable:".into(),
             count => format!("{count} off-site backups are not restorable. For example,"),

@@ -2,33 +2,35 @@
 //! backups.
 
 use crate::encryption::Recipients;
-use crate::format::{Keep, Key};
+use crate::format::{OffsiteKey, OffsiteRetention};
 use crate::key_marker;
 use crate::mount_check::is_on_node;
-use crate::signing::Signer;
+use crate::signing::ManifestSigner;
 use crate::store::{Store, StoreError, StoreUrl};
-use crate::upload::backup::{Copied, Settings, copy, last_in};
-use crate::upload::health::Health;
+use crate::upload::backup::{UploadOutcome, UploadSettings, load_last_upload, upload_backup};
+use crate::upload::health::OffsiteHealth;
 use crate::upload::previous_cluster;
-use crate::upload_error::CopyError;
-use crate::upload_state::LastCopy;
-use disk::progress::Monitor;
+use crate::upload_error::UploadError;
+use crate::upload_state::LastUpload;
+use disk::progress::ProgressMonitor;
 use jiff::Timestamp;
-use policy::retention::rules::last_of_former_lives;
-use repository::directory::{Backup, Entry, Repository, RepositoryError, describe_imported};
+use policy::retention::rules::last_of_previous_incarnations;
+use repository::directory::{
+    Repository, RepositoryEntry, RepositoryError, StoredBackup, describe_imported,
+};
 use repository::logbook::file::Logbook;
-use repository::transfer::{TransferError, chosen};
+use repository::transfer::{TransferError, select_backup};
 use std::io;
 use std::path::{Path, PathBuf};
 
 /// The subdirectory of the backup directory that holds the upload state.
-const STATES: &str = ".offsite";
+const STATE_DIR: &str = ".offsite";
 /// How many older backups are tried if the newest one is corrupt.
-const MOST_OLDER: usize = 3;
+const MAX_FALLBACK_BACKUPS: usize = 3;
 
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub enum NewestError {
+pub enum NodeUploadError {
     #[error(transparent)]
     Repository(#[from] RepositoryError),
     #[error(transparent)]
@@ -38,19 +40,19 @@ pub enum NewestError {
     #[error(transparent)]
     Store(#[from] StoreError),
     #[error(transparent)]
-    Copy(#[from] CopyError),
+    Copy(#[from] UploadError),
 }
 
 /// Uploads the backups of one node.
-pub struct NodeCopies<'n> {
+pub struct NodeUploader<'n> {
     pub backup_path: &'n Path,
     pub recipients: Option<&'n Recipients>,
-    pub keep: Keep,
+    pub keep: OffsiteRetention,
 }
 
 /// The result of a node's upload.
-pub struct Signed {
-    pub copied: Copied,
+pub struct NodeUploadReport {
+    pub copied: UploadOutcome,
     /// The node's public signing key, in hex.
     pub signer: String,
     /// When a user last verified that this cluster's backups can be decrypted.
@@ -61,15 +63,15 @@ pub struct Signed {
 
 /// The final backups of previous incarnations that were not yet uploaded, with their results. A
 /// corrupt one is replaced by an earlier backup.
-pub type FormerCopies = Vec<(String, Result<Copied, CopyError>)>;
+pub type FinalBackupUploads = Vec<(String, Result<UploadOutcome, UploadError>)>;
 
-impl NodeCopies<'_> {
-    fn states(&self) -> PathBuf {
-        self.backup_path.join(STATES)
+impl NodeUploader<'_> {
+    fn state_root(&self) -> PathBuf {
+        self.backup_path.join(STATE_DIR)
     }
 
-    fn settings<'s>(&'s self, signer: &'s Signer, logbook: &[u8]) -> Settings<'s> {
-        Settings {
+    fn settings<'s>(&'s self, signer: &'s ManifestSigner, logbook: &[u8]) -> UploadSettings<'s> {
+        UploadSettings {
             recipients: self.recipients,
             keep: self.keep,
             signer,
@@ -80,46 +82,56 @@ impl NodeCopies<'_> {
 
     /// Uploads the newest verified backup that this node took. An imported backup may belong to
     /// another cluster, whose data must not reach this destination.
-    pub fn copy(&self, store: &dyn Store, monitor: &dyn Monitor) -> Result<Signed, NewestError> {
-        self.copy_if(false, store, monitor)
+    pub fn upload_latest(
+        &self,
+        store: &dyn Store,
+        monitor: &dyn ProgressMonitor,
+    ) -> Result<NodeUploadReport, NodeUploadError> {
+        self.upload_if_needed(false, store, monitor)
     }
 
     /// Checks the store, and uploads the newest verified backup only if part of the last upload is
     /// lost.
-    pub fn check(&self, store: &dyn Store, monitor: &dyn Monitor) -> Result<Signed, NewestError> {
-        self.copy_if(true, store, monitor)
+    pub fn check_and_repair(
+        &self,
+        store: &dyn Store,
+        monitor: &dyn ProgressMonitor,
+    ) -> Result<NodeUploadReport, NodeUploadError> {
+        self.upload_if_needed(true, store, monitor)
     }
 
-    fn copy_if(
+    fn upload_if_needed(
         &self,
         only_if_lost: bool,
         store: &dyn Store,
-        monitor: &dyn Monitor,
-    ) -> Result<Signed, NewestError> {
-        let repository = Repository::open_own(self.backup_path)?;
-        let newest = chosen(&repository, None)?;
-        let states = self.states();
+        monitor: &dyn ProgressMonitor,
+    ) -> Result<NodeUploadReport, NodeUploadError> {
+        let repository = Repository::open_as_owner(self.backup_path)?;
+        let newest = select_backup(&repository, None)?;
+        let states = self.state_root();
         Repository::create(&states)?;
-        let signer = Signer::of_node(&states).map_err(NewestError::Signer)?;
+        let signer = ManifestSigner::load_or_create(&states).map_err(NodeUploadError::Signer)?;
         // The logbook is optional.
-        let logbook = Logbook::of(&repository).read().unwrap_or_default();
-        let settings = Settings {
+        let logbook = Logbook::for_repository(&repository)
+            .read()
+            .unwrap_or_default();
+        let settings = UploadSettings {
             only_if_lost,
             ..self.settings(&signer, &logbook)
         };
-        let copy = |backup: &Backup| {
+        let copy = |backup: &StoredBackup| {
             let now = Timestamp::now();
-            copy(backup, store, &states, &settings, now, monitor)
+            upload_backup(backup, store, &states, &settings, now, monitor)
         };
         let copied = copy(&newest).map_err(|error| {
-            let CopyError::Backup { name, problem } = error else {
+            let UploadError::Backup { name, problem } = error else {
                 return error;
             };
             // Fall back to an older backup, because there will be no newer one if etcd is lost.
             // Still fail: a disk that corrupts backups needs attention.
-            let older = self.older(&repository, &newest, store);
+            let older = self.pending_fallbacks(&repository, &newest, store);
             let copied = older.iter().map(copy).find(|copied| {
-                let is_damaged = matches!(copied, Err(CopyError::Backup { .. }));
+                let is_damaged = matches!(copied, Err(UploadError::Backup { .. }));
                 !is_damaged
             });
             let instead = match copied {
@@ -127,12 +139,14 @@ impl NodeCopies<'_> {
                 _ => String::new(),
             };
             let problem = problem + &instead;
-            CopyError::Backup { name, problem }
+            UploadError::Backup { name, problem }
         })?;
-        let key = Key::parse_short(&copied.copy.manifest);
+        let key = OffsiteKey::parse_relative(&copied.copy.manifest);
         let decrypted_at = key.and_then(|key| {
             // The upload succeeded, so a failure here only leaves the time unknown.
-            let proven = key_marker::last(store, key.holder.cluster).ok().flatten();
+            let proven = key_marker::last_decrypted_at(store, key.holder.cluster)
+                .ok()
+                .flatten();
             proven.filter(|at| copied.key_since.is_none_or(|since| *at >= since))
         });
         let mut warnings = self.warnings(store);
@@ -149,18 +163,23 @@ impl NodeCopies<'_> {
                 store.name()
             )
         }));
-        Ok(Signed {
+        Ok(NodeUploadReport {
             copied,
-            signer: signer.public(),
+            signer: signer.public_key_hex(),
             decrypted_at,
             warnings,
         })
     }
 
     /// Returns the fallback backups that are newer than the last upload, newest first.
-    fn older(&self, repository: &Repository, newest: &Backup, store: &dyn Store) -> Vec<Backup> {
-        let last = last_in(&self.states(), &store.name()).map(|(last, _)| last.backup);
-        let mut older = before(newest, &repository.local_entries().unwrap_or_default());
+    fn pending_fallbacks(
+        &self,
+        repository: &Repository,
+        newest: &StoredBackup,
+        store: &dyn Store,
+    ) -> Vec<StoredBackup> {
+        let last = load_last_upload(&self.state_root(), &store.name()).map(|(last, _)| last.backup);
+        let mut older = fallback_backups(newest, &repository.local_entries().unwrap_or_default());
         older.retain(|backup| last.as_deref().is_none_or(|last| backup.name() > last));
         older
     }
@@ -175,7 +194,7 @@ impl NodeCopies<'_> {
                 store.name()
             ));
         }
-        if !store.refuses_to_overwrite() {
+        if !store.supports_conditional_put() {
             warnings.push(format!(
                 "{} does not support conditional writes (If-None-Match), so backups can be \
                  overwritten. Use a versioned bucket so that you can recover overwritten backups",
@@ -187,33 +206,42 @@ impl NodeCopies<'_> {
 
     /// Uploads the final backup of each previous incarnation on this node, once, to be retained for
     /// 13 months. The successor cluster lets its other off-site backups expire.
-    pub fn copy_former(
+    pub fn upload_final_backups(
         &self,
         store: &dyn Store,
-        monitor: &dyn Monitor,
-    ) -> Result<FormerCopies, NewestError> {
-        let repository = Repository::open_own(self.backup_path)?;
+        monitor: &dyn ProgressMonitor,
+    ) -> Result<FinalBackupUploads, NodeUploadError> {
+        let repository = Repository::open_as_owner(self.backup_path)?;
         let entries = repository.local_entries()?;
         let candidates = repository.candidates(&entries, &|| {
             let _ = monitor.advance(0);
         });
-        let last = last_of_former_lives(&candidates);
+        let last = last_of_previous_incarnations(&candidates);
         let backups = last.iter().filter_map(|name| {
             let mut entries = entries.iter();
             entries.find(|entry| entry.name == *name)?.backup()
         });
-        let states = self.states();
-        let signer = Signer::of_node(&states).map_err(NewestError::Signer)?;
+        let states = self.state_root();
+        let signer = ManifestSigner::load_or_create(&states).map_err(NodeUploadError::Signer)?;
         let settings = self.settings(&signer, &[]);
         let mut done = Vec::new();
         for last in backups {
             // Without a recorded incarnation, older backups may belong to another previous cluster.
-            let before = last.record.life.as_ref().map(|_| before(last, &entries));
+            let before = last
+                .record
+                .life
+                .as_ref()
+                .map(|_| fallback_backups(last, &entries));
             let before = before.unwrap_or_default();
-            let copied =
-                previous_cluster::copy((last, &before), store, &states, &settings, monitor);
+            let copied = previous_cluster::upload_final_backup(
+                (last, &before),
+                store,
+                &states,
+                &settings,
+                monitor,
+            );
             // The next call resumes this upload. Starting another one would overwrite its state.
-            let goes_on = matches!(copied, Err(CopyError::Store(_) | CopyError::Stopped));
+            let goes_on = matches!(copied, Err(UploadError::Store(_) | UploadError::Stopped));
             if let Some(copied) = copied.transpose() {
                 done.push((last.name().into(), copied));
             }
@@ -227,16 +255,16 @@ impl NodeCopies<'_> {
     /// Returns the last upload to a destination, its manifest key and the health of all uploads,
     /// according to the local state.
     #[must_use]
-    pub fn last(&self, place: &StoreUrl) -> Option<(LastCopy, Key, Health)> {
-        let (last, health) = last_in(&self.states(), &place.to_string())?;
-        let key = Key::parse_short(&last.manifest)?;
+    pub fn last_upload(&self, place: &StoreUrl) -> Option<(LastUpload, OffsiteKey, OffsiteHealth)> {
+        let (last, health) = load_last_upload(&self.state_root(), &place.to_string())?;
+        let key = OffsiteKey::parse_relative(&last.manifest)?;
         Some((last, key, health))
     }
 }
 
 /// Returns earlier verified backups of the same incarnation, newest first, as fallbacks for `own`.
-fn before(own: &Backup, entries: &[Entry]) -> Vec<Backup> {
-    let of = |backup: &Backup| {
+fn fallback_backups(own: &StoredBackup, entries: &[RepositoryEntry]) -> Vec<StoredBackup> {
+    let of = |backup: &StoredBackup| {
         let record = &backup.record;
         let cluster = record.member.cluster_id.clone();
         (record.node.clone(), cluster, record.life.clone())
@@ -245,8 +273,8 @@ fn before(own: &Backup, entries: &[Entry]) -> Vec<Backup> {
         let candidate = entry.candidate();
         candidate.is_some_and(|one| one.verified && one.name != own.name())
     });
-    let others = proven.filter_map(Entry::backup);
+    let others = proven.filter_map(RepositoryEntry::backup);
     let others = others.filter(|backup| of(backup) == of(own));
     let others = others.filter(|backup| backup.record.sequence < own.record.sequence);
-    others.take(MOST_OLDER).cloned().collect()
+    others.take(MAX_FALLBACK_BACKUPS).cloned().collect()
 }

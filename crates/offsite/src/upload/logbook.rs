@@ -1,27 +1,31 @@
 //! Records the result of an upload in the node's logbook.
 
-use crate::upload::latest_backup::Signed;
-use repository::logbook::Event;
-use repository::logbook::event::{Copied, CopyFailure, short};
-use repository::logbook::file::note_in;
+use crate::upload::latest_backup::NodeUploadReport;
+use repository::logbook::LogbookEvent;
+use repository::logbook::event::{UploadEvent, UploadFailureEvent, truncate_problem};
+use repository::logbook::file::record_event;
 use std::path::Path;
 
 /// Records an upload, unless the backup was already at the destination. Returns a warning if the
 /// logbook cannot be written.
 #[must_use]
-pub fn log_copy(backup_path: &Path, place: &str, copied: Result<&Signed, &str>) -> Option<String> {
-    let place = short(place);
+pub fn log_upload(
+    backup_path: &Path,
+    place: &str,
+    copied: Result<&NodeUploadReport, &str>,
+) -> Option<String> {
+    let place = truncate_problem(place);
     let event = match copied {
         Ok(signed) if signed.copied.existed => return None,
-        Ok(Signed { copied, .. }) => Event::Copy(Copied {
+        Ok(NodeUploadReport { copied, .. }) => LogbookEvent::Copy(UploadEvent {
             backup: copied.copy.backup.clone(),
             place,
             sent_bytes: copied.sent_bytes,
         }),
-        Err(problem) => Event::CopyFailure(CopyFailure {
+        Err(problem) => LogbookEvent::CopyFailure(UploadFailureEvent {
             place,
-            problem: short(problem),
+            problem: truncate_problem(problem),
         }),
     };
-    note_in(backup_path, event)
+    record_event(backup_path, event)
 }

@@ -1,49 +1,49 @@
 //! Reconciles the upload state with the store before an upload, so that lost data is sent again.
 
-use crate::format::Loss;
-use crate::format::{Key, Kind, ROOT, time_text};
+use crate::format::ObjectLoss;
+use crate::format::{OffsiteKey, OffsiteObjectKind, ROOT, format_key_time};
 use crate::pack_state::StoredPack;
-use crate::remote_packs::{Stored, check_archives};
+use crate::remote_packs::{PackListing, check_archives};
 use crate::store::{Store, StoredObject};
-use crate::upload::scrub::{READ_EACH_DAY, is_noted, read_manifests, read_some};
+use crate::upload::scrub::{DAILY_SCRUB_BYTES, has_unchecked_marker, scrub_manifests, scrub_packs};
 use crate::upload::untracked;
-use crate::upload_error::CopyError;
-use crate::upload_state::{Made, State};
-use disk::progress::Monitor;
+use crate::upload_error::UploadError;
+use crate::upload_state::{TrackedBackup, UploadState};
+use disk::progress::ProgressMonitor;
 use jiff::{SignedDuration, Timestamp};
-use repository::directory::{Backup, time_of_name};
+use repository::directory::{StoredBackup, parse_backup_time};
 use std::collections::BTreeMap;
 use std::path::Path;
 
 /// The node's clock sets expiry times, but the store's clock enforces them.
 const MAX_SKEW: SignedDuration = SignedDuration::from_mins(5);
 
-pub(crate) struct Resumed {
-    pub(crate) state: State,
+pub(crate) struct ReconciledState {
+    pub(crate) state: UploadState,
     /// Whether the last off-site backup is intact.
     pub(crate) is_last_whole: bool,
 }
 
 /// Reconciles `state` with the store. Switches to a fresh state if another machine has continued
 /// this lineage.
-pub(crate) fn resume(
-    mut state: State,
-    fresh: impl FnOnce() -> Result<State, CopyError>,
+pub(crate) fn reconcile_state(
+    mut state: UploadState,
+    fresh: impl FnOnce() -> Result<UploadState, UploadError>,
     store: &dyn Store,
     dir: &Path,
     now: Timestamp,
-    monitor: &dyn Monitor,
-) -> Result<Resumed, CopyError> {
-    let state_error = |source| CopyError::State {
+    monitor: &dyn ProgressMonitor,
+) -> Result<ReconciledState, UploadError> {
+    let state_error = |source| UploadError::State {
         dir: dir.into(),
         source,
     };
     let mut manifests = Vec::new();
-    for dir in Key::dirs("manifest", &state.holder()) {
-        manifests.extend(store.list_from(&dir, &time_text(now))?);
+    for dir in OffsiteKey::dirs("manifest", &state.holder()) {
+        manifests.extend(store.list_from(&dir, &format_key_time(now))?);
     }
     check_archives(store, &mut manifests);
-    let stored = Stored::packs(store, &state.holder(), now)?;
+    let stored = PackListing::load(store, &state.holder(), now)?;
     check_clock(store)?;
     let is_there = |key: &str| {
         let name = format!("{ROOT}/{key}");
@@ -52,13 +52,13 @@ pub(crate) fn resume(
     let written = state.writing.take();
     if let Some(written) = written.filter(|written| is_there(&written.copy.manifest)) {
         // The process stopped after writing the manifest but before recording that.
-        state.copied(written);
+        state.commit_upload(written);
         state.write(dir).map_err(state_error)?;
     }
     let newest = manifests.iter().filter_map(|found| found.name.parse().ok());
-    let newest = newest.filter_map(|key: Key| match key.kind {
-        Kind::Manifest { backup, .. } => Some(backup),
-        Kind::Pack { .. } => None,
+    let newest = newest.filter_map(|key: OffsiteKey| match key.kind {
+        OffsiteObjectKind::Manifest { backup, .. } => Some(backup),
+        OffsiteObjectKind::Pack { .. } => None,
     });
     let own = state.last.as_ref().map(|copy| copy.backup.clone());
     if newest.max() > own {
@@ -71,23 +71,23 @@ pub(crate) fn resume(
             state = other;
         }
     }
-    let stays = |key: &str| Key::parse_short(key).is_some_and(|key| key.expires > now);
+    let stays = |key: &str| OffsiteKey::parse_relative(key).is_some_and(|key| key.expires > now);
     state.copies.retain(|copy| stays(&copy.manifest));
     let mut packs = std::mem::take(&mut state.packs);
     packs.append(&mut state.lost);
     packs.retain(|_, pack| stays(&pack.key));
-    read_manifests(&mut state.copies, &state.checked, &manifests, store, now);
+    scrub_manifests(&mut state.copies, &state.checked, &manifests, store, now);
     let mut read_bytes = 0;
-    if state.checked.is_turn(now) && !packs.is_empty() {
+    if state.checked.is_scrub_due(now) && !packs.is_empty() {
         let own = state.holder();
-        if let Ok(copies) = untracked::of_node(store, &own) {
-            state.other_server = untracked::of_other_server(&copies, &own, now);
+        if let Ok(copies) = untracked::list_node_backups(store, &own) {
+            state.other_server = untracked::find_other_server(&copies, &own, now);
             let read = &mut state.left_behind;
-            read_bytes = untracked::read_some(store, &copies, &own, read, now, monitor);
+            read_bytes = untracked::scrub_objects(store, &copies, &own, read, now, monitor);
         }
     }
-    let left = READ_EACH_DAY - read_bytes;
-    read_some(
+    let left = DAILY_SCRUB_BYTES - read_bytes;
+    scrub_packs(
         &mut packs,
         &mut state.checked,
         &stored,
@@ -95,9 +95,9 @@ pub(crate) fn resume(
         (now, left),
         monitor,
     );
-    let losses = sort_out(&mut state, packs, &stored);
+    let losses = partition_packs(&mut state, packs, &stored);
     state.checked.listed_at = Some(now);
-    note_losses(&mut state, &losses, &manifests, now);
+    record_losses(&mut state, &losses, &manifests, now);
     let is_last_whole = state.last.as_ref().is_some_and(|last| {
         let mut copies = state.copies.iter();
         let made = copies.find(|made| made.manifest == last.manifest);
@@ -109,8 +109,8 @@ pub(crate) fn resume(
     });
     state.write(dir).map_err(state_error)?;
     // Failed uploads leave files in the backup directory.
-    state.sweep(dir).map_err(state_error)?;
-    Ok(Resumed {
+    state.remove_stale_unit_files(dir).map_err(state_error)?;
+    Ok(ReconciledState {
         state,
         is_last_whole,
     })
@@ -118,11 +118,11 @@ pub(crate) fn resume(
 
 /// Separates usable packs from lost ones. A lost pack can reappear, for example after a restore
 /// from archive storage.
-fn sort_out(
-    state: &mut State,
+fn partition_packs(
+    state: &mut UploadState,
     packs: BTreeMap<u32, StoredPack>,
-    stored: &Stored,
-) -> BTreeMap<u32, Loss> {
+    stored: &PackListing,
+) -> BTreeMap<u32, ObjectLoss> {
     let mut losses = BTreeMap::new();
     for (number, pack) in packs {
         match pack.loss(stored) {
@@ -139,15 +139,15 @@ fn sort_out(
 }
 
 /// Records which backups are not restorable.
-fn note_losses(
-    state: &mut State,
-    losses: &BTreeMap<u32, Loss>,
+fn record_losses(
+    state: &mut UploadState,
+    losses: &BTreeMap<u32, ObjectLoss>,
     manifests: &[StoredObject],
     now: Timestamp,
 ) {
     for copy in &mut state.copies {
-        let is_damaged = copy.is_damaged() || is_noted(copy, manifests);
-        let Made {
+        let is_damaged = copy.is_manifest_corrupt() || has_unchecked_marker(copy, manifests);
+        let TrackedBackup {
             manifest,
             packs,
             lost,
@@ -156,13 +156,13 @@ fn note_losses(
         } = copy;
         let name = format!("{ROOT}/{manifest}");
         let of_manifest = match manifests.iter().find(|found| found.name == name) {
-            None => Some(Loss::Missing),
-            Some(found) if found.is_archived => Some(Loss::Archived),
+            None => Some(ObjectLoss::Missing),
+            Some(found) if found.is_archived => Some(ObjectLoss::Archived),
             Some(found) => {
                 let is_other = object
                     .as_ref()
                     .is_some_and(|sent| sent.bytes != found.bytes);
-                (is_other || is_damaged).then_some(Loss::Damaged)
+                (is_other || is_damaged).then_some(ObjectLoss::Damaged)
             }
         };
         let is_needed = |number: &u32| {
@@ -174,21 +174,21 @@ fn note_losses(
         let was_whole = lost.is_none();
         *lost = loss.map(|loss| (loss, lost.map_or(now, |(_, since)| since)));
         if was_whole
-            && lost.is_some_and(|(loss, _)| loss.needs_another())
-            && let Some(key) = Key::parse_short(manifest)
+            && lost.is_some_and(|(loss, _)| loss.needs_replacement())
+            && let Some(key) = OffsiteKey::parse_relative(manifest)
         {
             state.marks.forget(key.class);
         }
     }
 }
 
-fn check_clock(store: &dyn Store) -> Result<(), CopyError> {
+fn check_clock(store: &dyn Store) -> Result<(), UploadError> {
     let Some((theirs, ours)) = store.clock() else {
         return Ok(());
     };
     let skew = theirs.duration_since(ours);
     if skew.abs() > MAX_SKEW {
-        return Err(CopyError::Clock {
+        return Err(UploadError::Clock {
             store: store.name(),
             skew,
         });
@@ -198,7 +198,7 @@ fn check_clock(store: &dyn Store) -> Result<(), CopyError> {
 
 /// Returns whether the cluster was reset or restored under the same ID since the last upload. The
 /// lost cluster's backups must not be pruned as if they were older backups of the new one.
-pub(crate) fn is_built_again(state: &State, backup: &Backup) -> bool {
+pub(crate) fn is_new_incarnation(state: &UploadState, backup: &StoredBackup) -> bool {
     const DAY: SignedDuration = SignedDuration::from_hours(24);
     let last = state.last.as_ref();
     last.is_some_and(|last| {
@@ -206,8 +206,8 @@ pub(crate) fn is_built_again(state: &State, backup: &Backup) -> bool {
         let is_later = *backup.name() > *last.backup && record.life != state.life;
         // The revision may already be higher, or have been bumped by a restore. But a node that
         // retains no backups records a new incarnation every time.
-        let began = state.life.as_deref().and_then(time_of_name);
-        let lasted = began.zip(time_of_name(&last.backup));
+        let began = state.life.as_deref().and_then(parse_backup_time);
+        let lasted = began.zip(parse_backup_time(&last.backup));
         let has_lasted = lasted.is_some_and(|(began, last)| last.duration_since(began) >= DAY);
         is_later
             && (has_lasted && record.life.is_some() || record.snapshot.revision < last.revision)

@@ -1,13 +1,13 @@
 //! Scrubs packs and manifests in rotation, because a listing does not reveal corruption. Comparing
 //! their hashes needs no private key.
 
-use crate::format::Loss;
-use crate::format::{Beside, ROOT};
+use crate::format::ObjectLoss;
+use crate::format::{CompanionObject, ROOT};
 use crate::pack_state::StoredPack;
-use crate::remote_packs::{Stored, mark_damaged};
+use crate::remote_packs::{PackListing, mark_corrupt};
 use crate::store::{Store, StoreError, StoredObject};
-use crate::upload_state::{Checked, Made};
-use disk::progress::Monitor;
+use crate::upload_state::{ScrubTimes, TrackedBackup};
+use disk::progress::ProgressMonitor;
 use jiff::{SignedDuration, Timestamp};
 use ring::digest::{SHA256, digest};
 use std::collections::BTreeMap;
@@ -15,14 +15,14 @@ use text::hex::hex;
 
 const DAY: SignedDuration = SignedDuration::from_hours(24);
 /// Less than 1 GiB per month, because some providers charge for downloads.
-pub(crate) const READ_EACH_DAY: u64 = 33 << 20;
+pub(crate) const DAILY_SCRUB_BYTES: u64 = 33 << 20;
 /// The upload waits for the scrub, and each failure can take a minute. This also ends the scrub
 /// early without read permission.
-const MOST_FAILURES: usize = 3;
+const MAX_FAILURES: usize = 3;
 
-impl Checked {
+impl ScrubTimes {
     /// Returns whether a day has passed since the last scrub.
-    pub(crate) fn is_turn(&self, now: Timestamp) -> bool {
+    pub(crate) fn is_scrub_due(&self, now: Timestamp) -> bool {
         let is_over = |since: Timestamp| now.duration_since(since).abs() >= DAY;
         self.turn_at.is_none_or(is_over)
     }
@@ -30,22 +30,22 @@ impl Checked {
 
 /// Once a day, scrubs the least recently checked packs. A pack with a new corruption marker is
 /// checked immediately, before the marker is trusted.
-pub(crate) fn read_some(
+pub(crate) fn scrub_packs(
     packs: &mut BTreeMap<u32, StoredPack>,
-    checked: &mut Checked,
-    stored: &Stored,
+    checked: &mut ScrubTimes,
+    stored: &PackListing,
     store: &dyn Store,
     (now, mut left): (Timestamp, u64),
-    monitor: &dyn Monitor,
+    monitor: &dyn ProgressMonitor,
 ) {
     let is_day_over = |since: Timestamp| now.duration_since(since).abs() >= DAY;
-    let is_turn = !packs.is_empty() && checked.is_turn(now);
+    let is_turn = !packs.is_empty() && checked.is_scrub_due(now);
     if is_turn {
         checked.turn_at = Some(now);
     }
     let mut failed = Vec::new();
     let mut has_read = false;
-    for number in in_order(packs, stored, is_turn) {
+    for number in scrub_order(packs, stored, is_turn) {
         let Some(pack) = packs.get_mut(&number) else {
             continue;
         };
@@ -53,7 +53,7 @@ pub(crate) fn read_some(
             break;
         };
         left = rest;
-        match read(pack, store) {
+        match scrub_pack(pack, store) {
             Ok(None) => {
                 has_read = true;
                 pack.seen_at = Some(now);
@@ -67,7 +67,7 @@ pub(crate) fn read_some(
             }
             Err(_) => failed.push(number),
         }
-        if failed.len() >= MOST_FAILURES || monitor.advance(0).is_break() {
+        if failed.len() >= MAX_FAILURES || monitor.advance(0).is_break() {
             break;
         }
     }
@@ -78,7 +78,7 @@ pub(crate) fn read_some(
             if let Some(pack) = packs.get_mut(&number) {
                 let since = *pack.fails_since.get_or_insert(now);
                 if is_day_over(since) {
-                    pack.found = Some((Loss::Damaged, now));
+                    pack.found = Some((ObjectLoss::Damaged, now));
                 }
             }
         }
@@ -87,16 +87,16 @@ pub(crate) fn read_some(
 
 /// Returns the pack numbers in scrub order: marked as corrupt, previously failed, then least
 /// recently checked.
-fn in_order(packs: &BTreeMap<u32, StoredPack>, stored: &Stored, is_turn: bool) -> Vec<u32> {
+fn scrub_order(packs: &BTreeMap<u32, StoredPack>, stored: &PackListing, is_turn: bool) -> Vec<u32> {
     let listed = packs.iter().filter(|(_, pack)| {
         let listed = stored.listed_loss(&pack.key, pack.bytes);
-        listed.is_none() && (is_turn || pack.is_doubted(stored))
+        listed.is_none() && (is_turn || pack.has_unchecked_marker(stored))
     });
     let mut waiting: Vec<_> = listed.collect();
     let fails = |pack: &StoredPack| pack.found.is_none() && pack.fails_since.is_some();
     waiting.sort_by_key(|(_, pack)| {
         let looked_at = pack.seen_at.max(pack.found.map(|(_, at)| at));
-        (!pack.is_doubted(stored), !fails(pack), looked_at)
+        (!pack.has_unchecked_marker(stored), !fails(pack), looked_at)
     });
     // The store may just have been slow on the days when this pack failed.
     let may_be_whole = |pack: &StoredPack| pack.found.is_some() && pack.fails_since.is_some();
@@ -116,35 +116,36 @@ fn in_order(packs: &BTreeMap<u32, StoredPack>, stored: &Stored, is_turn: bool) -
 }
 
 /// Manifests are small, and there are about 80.
-const MANIFESTS_EACH_DAY: usize = 10;
+const DAILY_SCRUB_MANIFESTS: usize = 10;
 
 /// Returns whether a manifest has a corruption marker that is newer than its last scrub.
-pub(crate) fn is_noted(made: &Made, listed: &[StoredObject]) -> bool {
-    let note = Beside::Damaged.name(&format!("{ROOT}/{}", made.manifest));
+pub(crate) fn has_unchecked_marker(made: &TrackedBackup, listed: &[StoredObject]) -> bool {
+    let note = CompanionObject::Damaged.name(&format!("{ROOT}/{}", made.manifest));
     let note = listed.iter().find(|found| found.name == note);
     note.is_some_and(|note| made.read.is_none_or(|(at, _)| Some(at) < note.written_at))
 }
 
 /// Scrubs the manifests that are marked as corrupt and, once a day, the least recently checked
 /// ones.
-pub(crate) fn read_manifests(
-    copies: &mut [Made],
-    checked: &Checked,
+pub(crate) fn scrub_manifests(
+    copies: &mut [TrackedBackup],
+    checked: &ScrubTimes,
     listed: &[StoredObject],
     store: &dyn Store,
     now: Timestamp,
 ) {
     let mut waiting: Vec<_> = copies.iter_mut().collect();
-    waiting
-        .retain(|made| made.object.is_some() && (checked.is_turn(now) || is_noted(made, listed)));
+    waiting.retain(|made| {
+        made.object.is_some() && (checked.is_scrub_due(now) || has_unchecked_marker(made, listed))
+    });
     // New manifests get no priority, because a day can add more than are scrubbed.
     waiting.sort_by_key(|made| match made.read {
-        _ if is_noted(made, listed) => None,
+        _ if has_unchecked_marker(made, listed) => None,
         Some((at, _)) => Some(at),
         None => made.backed_up_at(),
     });
     let mut failures = 0;
-    for made in waiting.into_iter().take(MANIFESTS_EACH_DAY) {
+    for made in waiting.into_iter().take(DAILY_SCRUB_MANIFESTS) {
         let Some(sent) = &made.object else {
             continue;
         };
@@ -154,7 +155,7 @@ pub(crate) fn read_manifests(
             // The listing already shows this.
             Err(StoreError::Missing { .. } | StoreError::Archived { .. }) => continue,
             // Read permission is optional for nodes.
-            Err(_) if failures + 1 >= MOST_FAILURES => return,
+            Err(_) if failures + 1 >= MAX_FAILURES => return,
             Err(_) => {
                 failures += 1;
                 continue;
@@ -164,16 +165,16 @@ pub(crate) fn read_manifests(
     }
 }
 
-fn read(pack: &StoredPack, store: &dyn Store) -> Result<Option<Loss>, StoreError> {
+fn scrub_pack(pack: &StoredPack, store: &dyn Store) -> Result<Option<ObjectLoss>, StoreError> {
     let name = format!("{ROOT}/{}", pack.key);
     match store.get(&name, pack.bytes) {
         Ok(object) if hex(digest(&SHA256, &object).as_ref()) == pack.sha256 => Ok(None),
         Ok(_) | Err(StoreError::TooLarge { .. }) => {
-            mark_damaged(store, &name);
-            Ok(Some(Loss::Damaged))
+            mark_corrupt(store, &name);
+            Ok(Some(ObjectLoss::Damaged))
         }
-        Err(StoreError::Missing { .. }) => Ok(Some(Loss::Missing)),
-        Err(StoreError::Archived { .. }) => Ok(Some(Loss::Archived)),
+        Err(StoreError::Missing { .. }) => Ok(Some(ObjectLoss::Missing)),
+        Err(StoreError::Archived { .. }) => Ok(Some(ObjectLoss::Archived)),
         Err(error) => Err(error),
     }
 }

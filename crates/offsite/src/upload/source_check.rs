@@ -1,49 +1,52 @@
 //! Checks that the files of a local backup have not changed since they were verified.
 
-use crate::upload_error::CopyError;
-use disk::direct_read::DeviceFile;
-use disk::progress::Monitor;
-use repository::directory::Backup;
+use crate::upload_error::UploadError;
+use disk::direct_read::UncachedFile;
+use disk::progress::ProgressMonitor;
+use repository::directory::StoredBackup;
 use repository::directory::block_hashes;
 use ring::digest::{Context, SHA256, digest};
 use std::io::Read;
 use text::hex::hex;
 
-pub(crate) enum Proof {
+pub(crate) enum SourceHasher {
     /// Uses the snapshot's block hashes, which are over ten times faster than SHA-256 on CPUs
     /// without SHA instructions.
-    Blocks(Box<block_hashes::Hasher>),
+    Blocks(Box<block_hashes::BlockHasher>),
     Sha256(Box<Context>),
 }
 
-impl Proof {
-    pub(crate) fn of(backup: &Backup, name: &str) -> Self {
+impl SourceHasher {
+    pub(crate) fn for_file(backup: &StoredBackup, name: &str) -> Self {
         let has_blocks = backup.record.sha256.contains_key(block_hashes::FILE);
         match has_blocks && backup.path(name) == backup.snapshot() {
-            true => Proof::Blocks(Box::default()),
-            false => Proof::Sha256(Box::new(Context::new(&SHA256))),
+            true => SourceHasher::Blocks(Box::default()),
+            false => SourceHasher::Sha256(Box::new(Context::new(&SHA256))),
         }
     }
 
     pub(crate) fn update(&mut self, bytes: &[u8]) {
         match self {
-            Proof::Blocks(hasher) => hasher.update(bytes),
-            Proof::Sha256(context) => context.update(bytes),
+            SourceHasher::Blocks(hasher) => hasher.update(bytes),
+            SourceHasher::Sha256(context) => context.update(bytes),
         }
     }
 
     /// Returns whether the hashed bytes match the backup's metadata.
-    pub(crate) fn holds(self, backup: &Backup, name: &str) -> bool {
+    pub(crate) fn matches_metadata(self, backup: &StoredBackup, name: &str) -> bool {
         let (name, found) = match self {
-            Proof::Blocks(hasher) => (block_hashes::FILE, digest(&SHA256, &hasher.finish())),
-            Proof::Sha256(context) => (name, context.finish()),
+            SourceHasher::Blocks(hasher) => (block_hashes::FILE, digest(&SHA256, &hasher.finish())),
+            SourceHasher::Sha256(context) => (name, context.finish()),
         };
         backup.record.sha256.get(name) == Some(&hex(found.as_ref()))
     }
 }
 
 /// Returns whether all files to upload are readable and match the backup's metadata.
-pub(crate) fn is_whole(backup: &Backup, monitor: &dyn Monitor) -> Result<bool, CopyError> {
+pub(crate) fn is_backup_intact(
+    backup: &StoredBackup,
+    monitor: &dyn ProgressMonitor,
+) -> Result<bool, UploadError> {
     let mut buf = vec![0; 1 << 20];
     // The block hashes are not uploaded.
     for name in backup
@@ -52,11 +55,11 @@ pub(crate) fn is_whole(backup: &Backup, monitor: &dyn Monitor) -> Result<bool, C
         .keys()
         .filter(|name| *name != block_hashes::FILE)
     {
-        let Ok(file) = DeviceFile::open(&backup.path(name)) else {
+        let Ok(file) = UncachedFile::open(&backup.path(name)) else {
             return Ok(false);
         };
         monitor.step("checking", file.size_bytes);
-        let (mut file, mut proof) = (file.into_reader(), Proof::of(backup, name));
+        let (mut file, mut proof) = (file.into_reader(), SourceHasher::for_file(backup, name));
         loop {
             let bytes = match file.read(&mut buf) {
                 Ok(0) => break,
@@ -65,10 +68,10 @@ pub(crate) fn is_whole(backup: &Backup, monitor: &dyn Monitor) -> Result<bool, C
             };
             proof.update(buf.get(..bytes).unwrap_or_default());
             if monitor.advance(bytes as u64).is_break() {
-                return Err(CopyError::Stopped);
+                return Err(UploadError::Stopped);
             }
         }
-        if !proof.holds(backup, name) {
+        if !proof.matches_metadata(backup, name) {
             return Ok(false);
         }
     }

@@ -1,8 +1,8 @@
 //! Tests the generated bucket lifecycle rules against years of simulated uploads.
 
 use jiff::{SignedDuration, Timestamp};
-use offsite::format::{Class, Keep, Marks};
-use offsite::lifecycle::days;
+use offsite::format::{CoveredPeriods, OffsiteRetention, RetentionClass};
+use offsite::lifecycle::expiration_days;
 
 const DAY: SignedDuration = SignedDuration::from_hours(24);
 const UNITS: usize = 12;
@@ -10,22 +10,22 @@ const UNITS: usize = 12;
 /// The class and lifetime of a simulated pack.
 #[derive(Clone, Copy)]
 struct Pack {
-    class: Class,
+    class: RetentionClass,
     made: Timestamp,
     expires: Timestamp,
 }
 
 /// Simulates two years of uploads every `hours`. Returns how many backups lose a pack early if the
 /// store deletes objects after `days`.
-fn broken(keep: Keep, hours: i64, days: impl Fn(Class) -> i64) -> usize {
+fn broken(keep: OffsiteRetention, hours: i64, days: impl Fn(RetentionClass) -> i64) -> usize {
     let mut now: Timestamp = "2026-11-01T00:30:00Z".parse().unwrap();
     let end = now + DAY * 800;
-    let mut marks = Marks::default();
+    let mut marks = CoveredPeriods::default();
     let mut packs: [Option<Pack>; UNITS] = [None; UNITS];
     let mut random = 1_u64;
     let mut broken = 0;
     while now < end {
-        let lifetime = keep.lifetime(now, &mut marks);
+        let lifetime = keep.assign_lifetime(now, &mut marks);
         let new = Pack {
             class: lifetime.class,
             made: now,
@@ -53,34 +53,34 @@ fn broken(keep: Keep, hours: i64, days: impl Fn(Class) -> i64) -> usize {
 }
 
 #[test]
-fn a_store_with_our_rules_never_removes_what_a_copy_needs() {
+fn lifecycle_rules_never_delete_a_needed_object() {
     for keep in ["h=48,d=14,w=8,m=12", "h=3", "d=90", "w=2,h=500", "m=2"] {
-        let keep: Keep = keep.parse().unwrap();
+        let keep: OffsiteRetention = keep.parse().unwrap();
         for hours in [1, 5, 40] {
-            let broken = broken(keep, hours, |class| days(keep, class).unwrap());
+            let broken = broken(keep, hours, |class| expiration_days(keep, class).unwrap());
             assert_eq!(broken, 0, "{keep}, each {hours} hours");
         }
     }
 }
 
 #[test]
-fn rules_by_the_time_of_a_class_alone_would_break_copies() {
-    let keep = Keep::default();
+fn rules_based_only_on_class_duration_would_break_backups() {
+    let keep = OffsiteRetention::default();
     let of_class = |class| match class {
-        Class::Hour => 2,
-        Class::Day => 14,
-        Class::Week => 56,
-        Class::Month => 372,
+        RetentionClass::Hour => 2,
+        RetentionClass::Day => 14,
+        RetentionClass::Week => 56,
+        RetentionClass::Month => 372,
     };
     assert!(broken(keep, 1, of_class) > 1000);
 }
 
 #[test]
-fn the_newest_copies_of_a_lost_cluster_stay_for_a_month_and_one_for_a_year() {
-    let days = Class::ALL.map(|class| days(Keep::default(), class));
+fn lost_cluster_keeps_recent_backups_a_month_and_one_a_year() {
+    let days = RetentionClass::ALL.map(|class| expiration_days(OffsiteRetention::default(), class));
     assert_eq!(days, [Some(32), Some(32), Some(71), Some(466)]);
     // Backups of previous clusters use the last class, regardless of the retention setting.
     let keep = "h=3".parse().unwrap();
-    let days = Class::ALL.map(|class| offsite::lifecycle::days(keep, class));
+    let days = RetentionClass::ALL.map(|class| offsite::lifecycle::expiration_days(keep, class));
     assert_eq!(days, [Some(32), None, None, Some(404)]);
 }

@@ -1,7 +1,10 @@
 //! Tests pruning against random histories in which nodes upload, crash, lose their state and die.
 
 use jiff::{SignedDuration, Timestamp};
-use offsite::format::{Class, Holder, Keep, Key, Kind, LineageId, Marks, removable};
+use offsite::format::{
+    CoveredPeriods, Lineage, LineageId, OffsiteKey, OffsiteObjectKind, OffsiteRetention,
+    RetentionClass, prunable_objects,
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 const UNITS: usize = 6;
@@ -22,32 +25,37 @@ impl Random {
 struct Node {
     name: String,
     lineage: u64,
-    marks: Marks,
+    marks: CoveredPeriods,
     /// For each unit of the database the pack that has it.
-    packs: [Option<Key>; UNITS],
+    packs: [Option<OffsiteKey>; UNITS],
     is_dead: bool,
-    newest: Option<(Timestamp, Key)>,
+    newest: Option<(Timestamp, OffsiteKey)>,
 }
 
 /// The stored objects, each with the packs that it needs if it is a manifest.
-type Stored = BTreeMap<Key, BTreeSet<Key>>;
+type Stored = BTreeMap<OffsiteKey, BTreeSet<OffsiteKey>>;
 
 impl Node {
     fn new(number: u64) -> Node {
         Node {
             name: format!("node-{number}"),
             lineage: number,
-            marks: Marks::default(),
+            marks: CoveredPeriods::default(),
             packs: Default::default(),
             is_dead: false,
             newest: None,
         }
     }
 
-    fn key(&self, class: Class, expires: Timestamp, kind: Kind) -> Key {
-        Key {
+    fn key(
+        &self,
+        class: RetentionClass,
+        expires: Timestamp,
+        kind: OffsiteObjectKind,
+    ) -> OffsiteKey {
+        OffsiteKey {
             class,
-            holder: Holder::of(1, &self.name, LineageId(self.lineage)),
+            holder: Lineage::new(1, &self.name, LineageId(self.lineage)),
             // Names have whole seconds.
             expires: Timestamp::from_second(expires.as_second()).unwrap(),
             kind,
@@ -56,16 +64,26 @@ impl Node {
     }
 
     /// Like the real upload, resends all data whose pack would expire before the new backup.
-    fn copy(&mut self, now: Timestamp, keep: Keep, stored: &mut Stored, random: &mut Random) {
+    fn copy(
+        &mut self,
+        now: Timestamp,
+        keep: OffsiteRetention,
+        stored: &mut Stored,
+        random: &mut Random,
+    ) {
         let mut marks = self.marks.clone();
-        let lifetime = keep.lifetime(now, &mut marks);
-        let manifest = Kind::Manifest {
+        let lifetime = keep.assign_lifetime(now, &mut marks);
+        let manifest = OffsiteObjectKind::Manifest {
             backup: now.strftime("%Y-%m-%d_%H%M%S").to_string(),
             revision: 1,
         };
         let manifest = self.key(lifetime.class, lifetime.manifest_expires, manifest);
         let id = random.below(u64::MAX);
-        let pack = self.key(lifetime.class, lifetime.packs_expire, Kind::Pack { id });
+        let pack = self.key(
+            lifetime.class,
+            lifetime.packs_expire,
+            OffsiteObjectKind::Pack { id },
+        );
         for unit in 0..UNITS {
             let known = self.packs[unit].as_ref();
             let is_known = known.is_some_and(|pack| pack.expires >= manifest.expires);
@@ -95,20 +113,20 @@ fn assert_whole(stored: &Stored, history: u64) {
 }
 
 /// Returns a backup's name, which is also its upload time because all clocks are correct.
-fn name(key: &Key) -> String {
+fn name(key: &OffsiteKey) -> String {
     match &key.kind {
-        Kind::Manifest { backup, .. } => backup.clone(),
-        Kind::Pack { .. } => String::new(),
+        OffsiteObjectKind::Manifest { backup, .. } => backup.clone(),
+        OffsiteObjectKind::Pack { .. } => String::new(),
     }
 }
 
 #[test]
-fn a_cleanup_never_removes_what_a_copy_needs_and_frees_what_nobody_needs() {
+fn prune_keeps_needed_objects_and_removes_the_rest() {
     let keeps = ["h=48,d=14,w=8,m=12", "h=3", "d=7", "w=2,h=5", "m=2"];
     let mut removed_in_all = 0;
     for history in 1..=10_000 {
         let mut random = Random(0x9E37_79B9_7F4A_7C15_u64.wrapping_mul(history));
-        let keep: Keep = keeps[random.below(5) as usize].parse().unwrap();
+        let keep: OffsiteRetention = keeps[random.below(5) as usize].parse().unwrap();
         let mut now: Timestamp = "2026-11-01T00:00:00Z".parse().unwrap();
         let mut nodes = [Node::new(1), Node::new(2)];
         let mut stored = Stored::new();
@@ -119,15 +137,18 @@ fn a_cleanup_never_removes_what_a_copy_needs_and_frees_what_nobody_needs() {
             let node = &mut nodes[random.below(2) as usize];
             match random.below(12) {
                 0 => {
-                    (node.lineage, node.marks, node.packs) =
-                        (random.below(u64::MAX), Marks::default(), Default::default())
+                    (node.lineage, node.marks, node.packs) = (
+                        random.below(u64::MAX),
+                        CoveredPeriods::default(),
+                        Default::default(),
+                    )
                 }
                 1 => node.is_dead = random.below(3) == 0,
                 2..=4 => {
                     let keys: Vec<_> = stored.keys().cloned().collect();
                     // The clocks of a node and of the store differ by up to 5 minutes.
                     let theirs = now + SignedDuration::from_mins(random.below(11) as i64 - 5);
-                    for key in removable(&keys, &name, &|_| None, theirs, false) {
+                    for key in prunable_objects(&keys, &name, &|_| None, theirs, false) {
                         assert!(key.expires < now, "history {history}: {key} is needed");
                         stored.remove(key);
                         removed_in_all += 1;
@@ -145,17 +166,17 @@ fn a_cleanup_never_removes_what_a_copy_needs_and_frees_what_nobody_needs() {
                         let is_active =
                             now.duration_since(*made) < DAY * 30 && newest.expires > now + DAY;
                         // A node that has lost its state may have lost its cluster.
-                        let end = |key: &Key| {
+                        let end = |key: &OffsiteKey| {
                             let own = stored
                                 .keys()
                                 .filter(|other| other.holder == key.holder && other.is_manifest());
                             let last = own.max_by_key(|manifest| match &manifest.kind {
-                                Kind::Manifest { backup, .. } => backup.clone(),
-                                Kind::Pack { .. } => String::new(),
+                                OffsiteObjectKind::Manifest { backup, .. } => backup.clone(),
+                                OffsiteObjectKind::Pack { .. } => String::new(),
                             });
                             last.map(|last| last.expires)
                         };
-                        let is_left = |key: &&Key| {
+                        let is_left = |key: &&OffsiteKey| {
                             key.holder.node == node.name
                                 && now.duration_since(key.expires) > DAY * 2
                                 && end(key).is_none_or(|end| key.expires < end)
@@ -175,11 +196,11 @@ fn a_cleanup_never_removes_what_a_copy_needs_and_frees_what_nobody_needs() {
         let later = now + DAY * 3000;
         let keys: Vec<_> = stored.keys().cloned().collect();
         assert!(
-            removable(&keys, &name, &|_| None, later, false).is_empty(),
+            prunable_objects(&keys, &name, &|_| None, later, false).is_empty(),
             "history {history}"
         );
         assert_eq!(
-            removable(&keys, &name, &|_| None, later, true).len(),
+            prunable_objects(&keys, &name, &|_| None, later, true).len(),
             keys.len(),
             "history {history}"
         );

@@ -2,19 +2,19 @@
 //! rebuilt nodes and corruption.
 
 use bytes::Bytes;
-use disk::progress::Silent;
+use disk::progress::NoopMonitor;
 use jiff::{SignedDuration, Timestamp};
-use offsite::catalog::filter::Whose;
-use offsite::catalog::restorability::{Condition, conditions};
-use offsite::download::backup::{copies, fetch};
-use offsite::format::Keep;
+use offsite::catalog::filter::OffsiteFilter;
+use offsite::catalog::restorability::{Restorability, check_restorability};
+use offsite::download::backup::{fetch, list_backups};
+use offsite::format::OffsiteRetention;
 use offsite::prune::prune;
-use offsite::signing::Signer;
-use offsite::store::{Put, Store, StoreError, StoreSettings, StoreUrl, StoredObject};
-use offsite::upload::backup::{Settings, copy};
-use policy::metadata::Record;
-use repository::directory::{Repository, name_of};
-use repository::transfer::chosen;
+use offsite::signing::ManifestSigner;
+use offsite::store::{PutOutcome, Store, StoreError, StoreSettings, StoreUrl, StoredObject};
+use offsite::upload::backup::{UploadSettings, upload_backup};
+use policy::metadata::BackupMetadata;
+use repository::directory::{Repository, format_backup_name};
+use repository::transfer::select_backup;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
@@ -27,14 +27,14 @@ const NODES: [&str; 3] = ["node-1", "node-2", "node-3"];
 const CONTENTS: [&str; 2] = ["2026-12-20_153320", "2026-12-20_153321"];
 
 /// A directory store with a simulated clock and simulated outages.
-struct Aging {
+struct SimulatedClockStore {
     store: Box<dyn Store + Send>,
     now: Mutex<Timestamp>,
     written: Mutex<BTreeMap<String, Timestamp>>,
     is_away: AtomicBool,
 }
 
-impl Aging {
+impl SimulatedClockStore {
     fn now(&self) -> Timestamp {
         *self.now.lock().unwrap()
     }
@@ -53,7 +53,7 @@ impl Aging {
     }
 }
 
-impl Store for Aging {
+impl Store for SimulatedClockStore {
     fn name(&self) -> String {
         self.store.name()
     }
@@ -66,11 +66,11 @@ impl Store for Aging {
         Ok(found)
     }
 
-    fn dirs(&self, dir: &str) -> Result<Vec<String>, StoreError> {
-        self.store.dirs(dir)
+    fn list_dirs(&self, dir: &str) -> Result<Vec<String>, StoreError> {
+        self.store.list_dirs(dir)
     }
 
-    fn put(&self, name: &str, bytes: Bytes) -> Result<Put, StoreError> {
+    fn put(&self, name: &str, bytes: Bytes) -> Result<PutOutcome, StoreError> {
         if self.is_away() {
             return Err(self.refused("write", name));
         }
@@ -91,8 +91,8 @@ impl Store for Aging {
         self.store.size(name)
     }
 
-    fn get_part(&self, name: &str, start: u64, bytes: u64) -> Result<Bytes, StoreError> {
-        self.store.get_part(name, start, bytes)
+    fn get_range(&self, name: &str, start: u64, bytes: u64) -> Result<Bytes, StoreError> {
+        self.store.get_range(name, start, bytes)
     }
 
     fn remove(&self, name: &str) -> Result<(), StoreError> {
@@ -108,9 +108,9 @@ impl Store for Aging {
 }
 
 /// A deterministic pseudorandom number generator.
-struct Numbers(u64);
+struct YearRng(u64);
 
-impl Numbers {
+impl YearRng {
     fn below(&mut self, limit: usize) -> usize {
         self.0 = self
             .0
@@ -122,7 +122,7 @@ impl Numbers {
 
 struct Year {
     dir: TempDir,
-    store: Aging,
+    store: SimulatedClockStore,
     /// The time of each node's newest backup, so that backup names keep increasing.
     newest: BTreeMap<usize, Timestamp>,
     revision: i64,
@@ -147,7 +147,10 @@ impl Year {
             .join(content);
         let repository = self.path(&format!("backups-{node}"));
         let _ = std::fs::remove_dir_all(&repository);
-        let (name, backup) = (name_of(at), repository.join(name_of(at)));
+        let (name, backup) = (
+            format_backup_name(at),
+            repository.join(format_backup_name(at)),
+        );
         std::fs::create_dir_all(&backup).unwrap();
         let snapshot = format!("snapshot_{content}.db");
         std::fs::copy(
@@ -157,7 +160,7 @@ impl Year {
         .unwrap();
         std::fs::copy(released.join("blocks.b3"), backup.join("blocks.b3")).unwrap();
         let record = std::fs::read(released.join("backup.json")).unwrap();
-        let mut record = Record::from_json(&record).unwrap();
+        let mut record = BackupMetadata::from_json(&record).unwrap();
         let sha256 = record.sha256.remove(&snapshot).unwrap();
         record.sha256.insert(format!("snapshot_{name}.db"), sha256);
         (record.started_at, record.finished_at) = (clock, clock);
@@ -170,22 +173,30 @@ impl Year {
 
     fn copy(&mut self, node: usize, clock: Timestamp) -> bool {
         let repository = self.back_up(node, clock);
-        let backup = chosen(&Repository::open(&repository).unwrap(), None).unwrap();
+        let backup = select_backup(&Repository::open(&repository).unwrap(), None).unwrap();
         let states = self.path(&format!("states-{node}"));
         std::fs::create_dir_all(&states).unwrap();
-        let settings = Settings {
+        let settings = UploadSettings {
             // A year of encryption takes too long in a debug build, and changes nothing here.
             recipients: None,
-            keep: Keep::default(),
-            signer: &Signer::of_node(&states).unwrap(),
+            keep: OffsiteRetention::default(),
+            signer: &ManifestSigner::load_or_create(&states).unwrap(),
             logbook: String::new(),
             only_if_lost: false,
         };
-        copy(&backup, &self.store, &states, &settings, clock, &Silent).is_ok()
+        upload_backup(
+            &backup,
+            &self.store,
+            &states,
+            &settings,
+            clock,
+            &NoopMonitor,
+        )
+        .is_ok()
     }
 
     /// Deletes, truncates or corrupts a random object in the store.
-    fn harm(&self, numbers: &mut Numbers) {
+    fn harm(&self, numbers: &mut YearRng) {
         let all = self.store.list("lifeboat1").unwrap();
         let object = &all[numbers.below(all.len())];
         let path = self.path("store").join(&object.name);
@@ -203,7 +214,7 @@ impl Year {
 
 #[test]
 #[ignore = "takes some minutes"]
-fn after_a_year_with_all_that_goes_wrong_each_listed_copy_comes_back_and_each_month_has_one() {
+fn every_month_is_restorable_after_a_year_of_faults() {
     let memory = Path::new("/dev/shm");
     let dir = match memory.is_dir() {
         true => TempDir::new_in(memory).unwrap(),
@@ -215,7 +226,7 @@ fn after_a_year_with_all_that_goes_wrong_each_listed_copy_comes_back_and_each_mo
         .unwrap();
     let start: Timestamp = "2027-01-01T00:10:00Z".parse().unwrap();
     let mut year = Year {
-        store: Aging {
+        store: SimulatedClockStore {
             store: url.open(&StoreSettings::default()).unwrap(),
             now: Mutex::new(start),
             written: Mutex::default(),
@@ -225,7 +236,7 @@ fn after_a_year_with_all_that_goes_wrong_each_listed_copy_comes_back_and_each_mo
         newest: BTreeMap::new(),
         revision: 0,
     };
-    let mut numbers = Numbers(1);
+    let mut numbers = YearRng(1);
     let (mut made, mut failed, mut harmed) = (0, 0, 0);
     for hour in 0..HOURS {
         let now = start + SignedDuration::from_hours(hour);
@@ -261,21 +272,21 @@ fn after_a_year_with_all_that_goes_wrong_each_listed_copy_comes_back_and_each_mo
             println!("{now}: {made} copies");
         }
         if hour % 24 == 12 {
-            prune(&year.store, &Whose::default(), false, false).unwrap();
+            prune(&year.store, &OffsiteFilter::default(), false, false).unwrap();
         }
     }
-    let mut all = copies(&year.store, &Whose::default()).unwrap();
-    let known = conditions(&year.store, &mut all).unwrap();
+    let mut all = list_backups(&year.store, &OffsiteFilter::default()).unwrap();
+    let known = check_restorability(&year.store, &mut all).unwrap();
     let now = year.store.now();
     let (mut lost, mut came) = (0, 0);
     let mut months = BTreeSet::new();
     for (copy, condition) in all.iter().zip(known) {
-        if copy.key.expires < now || matches!(condition, Condition::Lost(_)) {
+        if copy.key.expires < now || matches!(condition, Restorability::Lost(_)) {
             lost += 1;
             continue;
         }
         let to = TempDir::new_in(year.dir.path()).unwrap();
-        let fetched = fetch(&year.store, copy, None, None, to.path(), None, &Silent);
+        let fetched = fetch(&year.store, copy, None, None, to.path(), None, &NoopMonitor);
         let (_, report) = fetched.unwrap_or_else(|error| panic!("{}: {error}", copy.key));
         assert!(report.ok, "{}", copy.key);
         came += 1;

@@ -14,7 +14,7 @@ pub(crate) struct BackupMark {
 }
 
 impl BackupMark {
-    pub(crate) fn of(entry: &NodeBackupEntry) -> Self {
+    pub(crate) fn from_entry(entry: &NodeBackupEntry) -> Self {
         BackupMark {
             sequence: entry.sequence,
             revision: entry.revision,
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newest_backup_that_was_removed_makes_none_of_those_before_it_new() {
+    fn deleting_latest_backup_is_not_progress() {
         let second = |second| Timestamp::from_second(second).unwrap();
         let first = mark(7, 700, 1000);
         let mut progress = BackupProgress {

@@ -1,7 +1,7 @@
 //! Deletes an `EtcdBackup` whose Job is gone. The Kubernetes garbage collector does not, because
 //! the `EtcdBackup` is cluster-scoped and its owner is namespaced.
 
-use super::on_change::{self, Answer};
+use super::on_change::{self, CachedResult};
 use crate::cache::Cache;
 use crate::context::Context;
 use crate::options::BACKUP_REMOVAL as NAME;
@@ -10,13 +10,13 @@ use futures::FutureExt;
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
 use kube::api::{Api, DeleteParams, Preconditions};
-use policy::metadata::is_origin;
+use policy::metadata::is_valid_origin;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// How long to wait before rechecking a Job that is not in the cache.
-const LOOK_AGAIN: Duration = Duration::from_secs(60);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct JobReference {
@@ -47,21 +47,21 @@ fn job_references(request: &EtcdBackup) -> Vec<JobReference> {
 }
 
 pub(crate) async fn run(context: Arc<Context>, cache: Arc<Cache>) {
-    let removed = Answer::default();
+    let removed = CachedResult::default();
     let act = || {
-        let suspects = suspects(&cache);
+        let suspects = orphan_candidates(&cache);
         let inputs: Vec<_> = suspects
             .iter()
             .map(|(request, missing)| (request.uid(), missing.clone()))
             .collect();
-        let removing = remove(&context, suspects);
-        async { removed.get(inputs, |()| LOOK_AGAIN, removing).await }.boxed()
+        let removing = delete_orphans(&context, suspects);
+        async { removed.get(inputs, |()| RECHECK_INTERVAL, removing).await }.boxed()
     };
     on_change::run(&context, &cache, NAME, act).await;
 }
 
 /// Returns the `EtcdBackup`s that refer to a Job missing from the cache, sorted by UID.
-fn suspects(cache: &Cache) -> Vec<(Arc<EtcdBackup>, Vec<JobReference>)> {
+fn orphan_candidates(cache: &Cache) -> Vec<(Arc<EtcdBackup>, Vec<JobReference>)> {
     let jobs = cache.jobs.state();
     let names: BTreeSet<_> = jobs.iter().map(|job| job.name_any()).collect();
     let uids: BTreeSet<_> = jobs.iter().filter_map(|job| job.uid()).collect();
@@ -81,7 +81,7 @@ fn suspects(cache: &Cache) -> Vec<(Arc<EtcdBackup>, Vec<JobReference>)> {
     suspects
 }
 
-async fn remove(
+async fn delete_orphans(
     context: &Context,
     suspects: Vec<(Arc<EtcdBackup>, Vec<JobReference>)>,
 ) -> Result<(), kube::Error> {
@@ -109,7 +109,7 @@ async fn remove(
 
 async fn job_exists(context: &Context, reference: &JobReference) -> Result<bool, kube::Error> {
     // The name is untrusted input. No Job can have an invalid one.
-    if !is_origin(&reference.name) {
+    if !is_valid_origin(&reference.name) {
         return Ok(false);
     }
     let jobs: Api<Job> = Api::namespaced(context.client.clone(), &context.cluster.namespace);

@@ -2,7 +2,7 @@
 //! and as a condition of `Backup/default` while it exists.
 
 use crate::cache::Cache;
-use crate::context::{Context, OtherFields};
+use crate::context::{Context, ExtraStatusFields};
 use cluster_api::conditions::{ConditionType, StatusReason};
 use cluster_api::resources::{Backup, DEFAULT_BACKUP, EtcdBackup};
 use cluster_client::api_error_message;
@@ -12,9 +12,9 @@ use kube::runtime::reflector::ObjectRef;
 use std::sync::Arc;
 use std::time::Duration;
 
-const MANAGER: &str = "etcd-lifeboat-operator-api";
+const CONDITION_FIELD_MANAGER: &str = "etcd-lifeboat-operator-api";
 const CONDITION: ConditionType = ConditionType::ApiNotSupported;
-const TRY_AGAIN: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// Reports once, and again for each new `Backup/default`. The problems cannot change, because the
 /// operator exits when a CRD does.
@@ -41,7 +41,7 @@ pub(crate) async fn run(context: Arc<Context>, cache: Arc<Cache>) {
                     CONDITION.name(),
                     api_error_message(&error)
                 );
-                TRY_AGAIN
+                RETRY_DELAY
             }
         };
         if matches!(
@@ -94,6 +94,11 @@ async fn write_condition(context: &Context, cache: &Cache) -> Result<(), kube::E
         ),
     };
     context
-        .write_condition(&backup, MANAGER, &update, OtherFields::default())
+        .write_condition(
+            &backup,
+            CONDITION_FIELD_MANAGER,
+            &update,
+            ExtraStatusFields::default(),
+        )
         .await
 }

@@ -6,15 +6,15 @@ use crate::cache::Cache;
 use crate::context::Context;
 use crate::install::crds;
 use crate::options::DEFAULT_BACKUP as NAME;
-use cluster_api::api_group::Group;
+use cluster_api::api_group::ApiGroup;
 use cluster_api::conditions::StatusReason;
 use cluster_api::resources::{
-    Backup, BackupSpec, DEFAULT_BACKUP, DEFAULT_BACKUP_NUMBER, DEFAULT_SCHEDULE, DEFAULT_TIME_ZONE,
-    EtcdBackupPolicy, RetentionNumber, RetentionPolicy, RetentionType,
+    Backup, BackupSpec, DEFAULT_BACKUP, DEFAULT_BACKUP_RETENTION_NUMBER, DEFAULT_SCHEDULE,
+    DEFAULT_TIME_ZONE, EtcdBackupPolicy, RetentionNumber, RetentionPolicy, RetentionType,
 };
 use cluster_client::api_error_message;
 use cluster_client::lenient::Lenient;
-use cluster_client::names::{CONFIG_MAP, DEFAULT_BACKUP_CRD_KEY, FIELD_MANAGER};
+use cluster_client::names::{DEFAULT_BACKUP_CRD_KEY, FIELD_MANAGER, STATE_CONFIG_MAP};
 use cluster_client::watch::stream::watch_objects;
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::{ConfigMap, ObjectReference};
@@ -29,10 +29,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const OPTED_OUT: &str = "optedOut";
-const TRY_AGAIN: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// How long a user has to replace a deleted CRD. If ours were recreated meanwhile, the API server
 /// could keep our `Backup/default` under the replacement.
-const CRD_REPLACED_WITHIN: Duration = Duration::from_secs(10);
+const CRD_REPLACEMENT_GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 /// Records that `Backup/default` was created, and whether a user deleted it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -106,7 +106,7 @@ pub(crate) async fn run(context: Arc<Context>, cache: Arc<Cache>) {
         while let Err(error) = reconcile(&context).await {
             tracing::warn!("controller {NAME}: {}", api_error_message(&error));
             context.state.count_error(NAME);
-            tokio::time::sleep(TRY_AGAIN).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
         while uid() == known {
             tokio::select! {
@@ -144,7 +144,7 @@ async fn reconcile(context: &Context) -> Result<(), kube::Error> {
             Decision::CreateCrd => {
                 // The CRD was deleted, possibly to install a replacement.
                 if seen.memory.is_some() {
-                    tokio::time::sleep(CRD_REPLACED_WITHIN).await;
+                    tokio::time::sleep(CRD_REPLACEMENT_GRACE_PERIOD).await;
                     if read_state(context).await?.crd_uid.is_some() {
                         continue;
                     }
@@ -193,7 +193,7 @@ async fn reconcile(context: &Context) -> Result<(), kube::Error> {
 }
 
 /// Returns the target for events once `Backup/default` is gone.
-fn crd_reference(group: Group, seen: &ClusterState) -> ObjectReference {
+fn crd_reference(group: ApiGroup, seen: &ClusterState) -> ObjectReference {
     ObjectReference {
         api_version: Some("apiextensions.k8s.io/v1".into()),
         kind: Some("CustomResourceDefinition".into()),
@@ -215,7 +215,7 @@ async fn read_state(context: &Context) -> Result<ClusterState, kube::Error> {
     let mut crd_uid = read_uid().await?;
     let backups: Api<Lenient<Backup>> = Api::all_with(context.client.clone(), &group);
     let maps: Api<ConfigMap> = Api::namespaced(context.client.clone(), &context.cluster.namespace);
-    let memory = maps.get_opt(CONFIG_MAP).await?.and_then(|map| {
+    let memory = maps.get_opt(STATE_CONFIG_MAP).await?.and_then(|map| {
         let data = map.data?;
         Some(StoredState {
             crd_uid: data.get(DEFAULT_BACKUP_CRD_KEY)?.clone(),
@@ -244,7 +244,7 @@ async fn create(context: &Context) -> Result<Option<Backup>, kube::Error> {
             retention_policy: Some(RetentionPolicy {
                 retention_type: RetentionType::RetentionNumber,
                 retention_number: Some(RetentionNumber {
-                    max_number_of_backups: Some(DEFAULT_BACKUP_NUMBER),
+                    max_number_of_backups: Some(DEFAULT_BACKUP_RETENTION_NUMBER),
                 }),
                 retention_size: None,
             }),
@@ -254,7 +254,7 @@ async fn create(context: &Context) -> Result<Option<Backup>, kube::Error> {
     let group = context.cluster.group;
     let backup = Backup::new(group, DEFAULT_BACKUP, spec);
     let creating = async {
-        let request = strict_creation(group, &backup)?;
+        let request = strict_create_request(group, &backup)?;
         context.client.request::<Backup>(request).await
     };
     match context.write(creating).await {
@@ -271,7 +271,10 @@ async fn create(context: &Context) -> Result<Option<Backup>, kube::Error> {
 
 /// Builds a create request that fails if the CRD lacks any of the fields, because a third party may
 /// replace the CRD at any time. kube-rs has no strict validation for creates.
-fn strict_creation(group: Group, backup: &Backup) -> Result<http::Request<Vec<u8>>, kube::Error> {
+fn strict_create_request(
+    group: ApiGroup,
+    backup: &Backup,
+) -> Result<http::Request<Vec<u8>>, kube::Error> {
     let json = serde_json::to_vec(backup).map_err(kube::Error::SerdeError)?;
     http::Request::post(format!(
         "{}?fieldValidation=Strict",
@@ -291,13 +294,13 @@ async fn store_state(context: &Context, memory: &StoredState) -> Result<(), kube
     let map = json!({
         "apiVersion": "v1",
         "kind": "ConfigMap",
-        "metadata": {"name": CONFIG_MAP},
+        "metadata": {"name": STATE_CONFIG_MAP},
         "data": data,
     });
     let params = PatchParams::apply(FIELD_MANAGER).force();
     let patch = Patch::Apply(map);
     context
-        .write(maps.patch(CONFIG_MAP, &params, &patch))
+        .write(maps.patch(STATE_CONFIG_MAP, &params, &patch))
         .await?;
     Ok(())
 }
@@ -325,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn day_one_makes_it_once_and_whoever_deletes_it_has_opted_out() {
+    fn creates_once_and_treats_deletion_as_opt_out() {
         for (seen, decision) in [
             (seen(None, false, None), Decision::CreateCrd),
             (seen(Some("a"), false, None), Decision::Create),
@@ -348,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn deleting_the_kind_is_not_opting_out() {
+    fn deleting_the_crd_is_not_an_opt_out() {
         assert_eq!(
             decide(true, &seen(None, false, Some(("a", false)))),
             Decision::CreateCrd
@@ -365,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn with_the_gate_off_nothing_is_made_and_nothing_is_taken_for_an_opt_out() {
+    fn does_nothing_with_feature_gate_off() {
         for memory in [None, Some(("a", false)), Some(("a", true))] {
             assert_eq!(
                 decide(false, &seen(Some("a"), false, memory)),

@@ -4,32 +4,32 @@
 //! Job; any other gets one per control-plane node, run sequentially. Only one request runs at a
 //! time. As upstream, the first pending request by name runs and the others are skipped.
 
-use super::etcd_backup_plan::{Action, JobEnd, JobView, RequestView, decide};
+use super::etcd_backup_plan::{JobResult, JobView, RequestAction, RequestView, plan_actions};
 use super::on_change;
 use crate::cache::Cache;
 use crate::context::Context;
 use crate::objects::job::{JobOptions, job};
 use crate::options::ETCD_BACKUP as NAME;
-use cluster_api::api_group::Group;
+use cluster_api::api_group::ApiGroup;
 use cluster_api::resources::{
-    BACKUP_ANNOTATION, Backup, BackupJob, DEFAULT_BACKUP, DEFAULT_NUMBER, EtcdBackup,
+    BACKUP_ANNOTATION, Backup, BackupJob, DEFAULT_BACKUP, DEFAULT_RETENTION_NUMBER, EtcdBackup,
     EtcdBackupStatus, NodeMember,
 };
 use cluster_api::validation::validate;
 use cluster_client::names::FIELD_MANAGER;
 use cluster_client::names::{JOB_APP, NODE_ANNOTATION};
-use cluster_client::node_layout::{Access, from_label};
+use cluster_client::node_layout::{HostAccess, layout_from_label};
 use cluster_client::pods::problems::pod_problem;
 use cluster_client::pvc::{pvc_exists, pvc_missing_message};
 use cluster_client::status::outcome;
-use cluster_client::status::outcome::{Outcome, outcome};
+use cluster_client::status::outcome::{RequestOutcome, current_outcome};
 use futures::FutureExt;
 use k8s_openapi::api::batch::v1::Job;
 use kube::api::{Api, Patch, PatchParams, PostParams};
 use kube::runtime::reflector::ObjectRef;
 use kube::{Resource, ResourceExt};
-use policy::metadata::{ON_DEMAND, is_origin};
-use policy::retention::rules::Policy;
+use policy::metadata::{ON_DEMAND, is_valid_origin};
+use policy::retention::rules::RetentionLimit;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -49,12 +49,13 @@ async fn reconcile(context: &Context, cache: &Cache) -> Result<(), kube::Error> 
         .into_iter()
         .filter(|request| request.metadata.deletion_timestamp.is_none())
         .collect();
-    let mut counts: BTreeMap<_, _> = Outcome::ALL
+    let mut counts: BTreeMap<_, _> = RequestOutcome::ALL
         .into_iter()
         .map(|outcome| (outcome.reason().name(), 0))
         .collect();
     for request in &requests {
-        let outcome = outcome(request).map_or(Outcome::Pending, |(outcome, _)| outcome);
+        let outcome =
+            current_outcome(request).map_or(RequestOutcome::Pending, |(outcome, _)| outcome);
         *counts.entry(outcome.reason().name()).or_default() += 1;
     }
     context.state.update(|state| state.requests = counts);
@@ -77,14 +78,17 @@ async fn reconcile(context: &Context, cache: &Cache) -> Result<(), kube::Error> 
     let mut written = None;
     // An API error for one request must not hold up the others.
     let mut failed = None;
-    for decision in decide(&views, &jobs, &nodes_to_back_up(cache)) {
-        let (Action::CreateJob { request, .. } | Action::WriteOutcome { request, .. }) = &decision;
+    for decision in plan_actions(&views, &jobs, &nodes_to_back_up(cache)) {
+        let (RequestAction::CreateJob { request, .. }
+        | RequestAction::WriteOutcome { request, .. }) = &decision;
         let Some(request) = by_name.get(request) else {
             continue;
         };
         let result = match decision {
-            Action::CreateJob { node, .. } => create_job(context, cache, request, node).await,
-            Action::WriteOutcome {
+            RequestAction::CreateJob { node, .. } => {
+                create_job(context, cache, request, node).await
+            }
+            RequestAction::WriteOutcome {
                 outcome, message, ..
             } => write_outcome(context, request, outcome, message, None).await,
         };
@@ -101,7 +105,7 @@ async fn reconcile(context: &Context, cache: &Cache) -> Result<(), kube::Error> 
 }
 
 fn request_view(request: &EtcdBackup) -> RequestView {
-    let reported = outcome(request);
+    let reported = current_outcome(request);
     let status = request.status.as_ref();
     RequestView {
         name: request.name_any(),
@@ -135,7 +139,7 @@ fn pod_problems(cache: &Cache) -> HashMap<String, String> {
     problems
 }
 
-fn job_view(job: &Job, group: Group, pods: &HashMap<String, String>) -> Option<JobView> {
+fn job_view(job: &Job, group: ApiGroup, pods: &HashMap<String, String>) -> Option<JobView> {
     // During an API group migration, a Job has an owner in each group.
     let owner = job.owner_references().iter().find(|owner| {
         owner.kind == EtcdBackup::kind(&group)
@@ -148,10 +152,10 @@ fn job_view(job: &Job, group: Group, pods: &HashMap<String, String>) -> Option<J
     let end = conditions
         .filter(|condition| condition.status == "True")
         .find_map(|condition| match condition.type_.as_str() {
-            "Complete" => Some(JobEnd::Complete),
+            "Complete" => Some(JobResult::Complete),
             // `Failed` is only set once all pods are gone, which never happens while a pod's node
             // is down.
-            "Failed" | "FailureTarget" => Some(JobEnd::Failed(
+            "Failed" | "FailureTarget" => Some(JobResult::Failed(
                 condition.message.clone().unwrap_or_else(|| "failed".into()),
             )),
             _ => None,
@@ -198,32 +202,32 @@ async fn create_job(
     let pvc = Some(&request.spec.pvc_name).filter(|name| !name.is_empty());
     // The name is untrusted and becomes part of an API request path.
     if let Some(pvc) = pvc
-        && !is_origin(pvc)
+        && !is_valid_origin(pvc)
     {
         let short: String = pvc.chars().take(MAX_NAME_CHARS).collect();
         let message = format!(
             "spec.pvcName {short:?} is not a valid PersistentVolumeClaim name: use only \
              lowercase letters, digits, dashes and dots"
         );
-        return write_outcome(context, request, Outcome::Failed, message, None).await;
+        return write_outcome(context, request, RequestOutcome::Failed, message, None).await;
     }
     let namespace = &context.cluster.namespace;
     if let Some(pvc) = pvc
         && !pvc_exists(&context.client, namespace, pvc).await?
     {
         let message = pvc_missing_message(namespace, "spec.pvcName", pvc);
-        return write_outcome(context, request, Outcome::Failed, message, None).await;
+        return write_outcome(context, request, RequestOutcome::Failed, message, None).await;
     }
     let (origin, policy) = match origin_and_policy(cache, request) {
         Ok(found) => found,
         Err(InvalidOrigin(message)) => {
-            return write_outcome(context, request, Outcome::Failed, message, None).await;
+            return write_outcome(context, request, RequestOutcome::Failed, message, None).await;
         }
     };
     let of = JobOptions {
         namespace,
         group: context.cluster.group,
-        access: access(context, cache, node.as_deref()),
+        access: node_access(context, cache, node.as_deref()),
         node: node.as_deref(),
         origin: &origin,
         policy,
@@ -250,7 +254,7 @@ async fn create_job(
         }
         Err(kube::Error::Api(status)) if matches!(status.code, 400 | 422) => {
             let message = format!("the API server rejected the backup Job: {}", status.message);
-            return write_outcome(context, request, Outcome::Failed, message, None).await;
+            return write_outcome(context, request, RequestOutcome::Failed, message, None).await;
         }
         Err(error) => return Err(error),
     };
@@ -260,7 +264,14 @@ async fn create_job(
         Some(node) => format!("Job {name} is running on node {node}"),
         None => format!("Job {name} is running"),
     };
-    write_outcome(context, request, Outcome::Pending, message, Some(name)).await
+    write_outcome(
+        context,
+        request,
+        RequestOutcome::Pending,
+        message,
+        Some(name),
+    )
+    .await
 }
 
 /// Returns the named Job if the request owns it, or else the outcome to report for the conflict.
@@ -269,7 +280,7 @@ async fn existing_job(
     jobs: &Api<Job>,
     request: &EtcdBackup,
     name: &str,
-) -> Result<Result<Job, (Outcome, String)>, kube::Error> {
+) -> Result<Result<Job, (RequestOutcome, String)>, kube::Error> {
     let found = jobs.get_opt(name).await?;
     let owners = found
         .as_ref()
@@ -291,19 +302,19 @@ async fn existing_job(
             "Job {name} already exists and belongs to another EtcdBackup; delete that \
              EtcdBackup, or recreate this one under a different name"
         );
-        return Ok(Err((Outcome::Failed, message)));
+        return Ok(Err((RequestOutcome::Failed, message)));
     }
     let message =
         format!("waiting for Job {name}, left over from an earlier EtcdBackup, to be deleted");
-    Ok(Err((Outcome::Pending, message)))
+    Ok(Err((RequestOutcome::Pending, message)))
 }
 
 /// Returns the host access for a Job. A Job without a fixed node uses the cluster's layout.
-fn access(context: &Context, cache: &Cache, node: Option<&str>) -> Access {
+fn node_access(context: &Context, cache: &Cache, node: Option<&str>) -> HostAccess {
     let labelled = node.and_then(|name| {
         let nodes = cache.nodes.state();
         let node = nodes.iter().find(|node| node.name_any() == name)?;
-        from_label(&**node)
+        layout_from_label(&**node)
     });
     context.access(cache, labelled)
 }
@@ -318,8 +329,8 @@ struct InvalidOrigin(String);
 fn origin_and_policy(
     cache: &Cache,
     request: &EtcdBackup,
-) -> Result<(String, Policy), InvalidOrigin> {
-    let on_demand = Policy::Number(DEFAULT_NUMBER.unsigned_abs().into());
+) -> Result<(String, RetentionLimit), InvalidOrigin> {
+    let on_demand = RetentionLimit::Number(DEFAULT_RETENTION_NUMBER.unsigned_abs().into());
     let Some(name) = request.annotations().get(BACKUP_ANNOTATION) else {
         return Ok((ON_DEMAND.into(), on_demand));
     };
@@ -330,7 +341,7 @@ fn origin_and_policy(
              annotation is reserved for scheduled backups; remove it"
         )))
     };
-    if !is_origin(name) {
+    if !is_valid_origin(name) {
         return refused("not a valid Backup name");
     }
     if name == DEFAULT_BACKUP || name == ON_DEMAND {
@@ -340,7 +351,7 @@ fn origin_and_policy(
         return refused("Backup not found");
     };
     // Prune nothing if the `Backup` has become invalid.
-    let policy = validate(name, &backup.spec).map_or(Policy::None, |valid| valid.policy);
+    let policy = validate(name, &backup.spec).map_or(RetentionLimit::None, |valid| valid.policy);
     Ok((name.clone(), policy))
 }
 
@@ -348,12 +359,12 @@ fn origin_and_policy(
 async fn write_outcome(
     context: &Context,
     request: &EtcdBackup,
-    outcome: Outcome,
+    outcome: RequestOutcome,
     message: String,
     job: Option<&str>,
 ) -> Result<Option<EtcdBackup>, kube::Error> {
     let old = request.status.clone().unwrap_or_default();
-    let reported = self::outcome(request);
+    let reported = self::current_outcome(request);
     let job = old.backup_job.clone().or(job.map(|name| BackupJob {
         namespace: context.cluster.namespace.clone(),
         name: name.into(),
@@ -365,7 +376,7 @@ async fn write_outcome(
         return Ok(None);
     }
     let status = EtcdBackupStatus {
-        conditions: outcome::conditions(
+        conditions: outcome::conditions_for_outcome(
             &old.conditions,
             outcome,
             &message,
@@ -395,17 +406,22 @@ async fn write_outcome(
     Ok(Some(written))
 }
 
-async fn publish_outcome(context: &Context, request: &EtcdBackup, outcome: Outcome, message: &str) {
+async fn publish_outcome(
+    context: &Context,
+    request: &EtcdBackup,
+    outcome: RequestOutcome,
+    message: &str,
+) {
     let name = request.name_any();
     let object = request.object_ref(&context.cluster.group);
     let reason = outcome.reason();
     match outcome {
-        Outcome::Pending => {}
-        Outcome::Completed => {
+        RequestOutcome::Pending => {}
+        RequestOutcome::Completed => {
             tracing::info!("EtcdBackup/{name}: {message}");
             context.events.normal(&object, reason, message).await;
         }
-        Outcome::Failed | Outcome::Skipped => {
+        RequestOutcome::Failed | RequestOutcome::Skipped => {
             tracing::warn!("EtcdBackup/{name}: {message}");
             context.events.warning(&object, reason, message).await;
         }
@@ -417,7 +433,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_job_has_failed_also_when_its_node_is_down_and_its_pod_never_ends() {
+    fn job_fails_even_if_its_pod_never_terminates() {
         let job: Job = serde_json::from_value(json!({
             "metadata": {
                 "name": "a-node-2",
@@ -429,7 +445,7 @@ mod tests {
             },
         }))
         .unwrap();
-        let view = job_view(&job, Group::Lifeboat, &HashMap::new()).unwrap();
-        assert_eq!(view.end, Some(JobEnd::Failed("too late".into())));
+        let view = job_view(&job, ApiGroup::Lifeboat, &HashMap::new()).unwrap();
+        assert_eq!(view.end, Some(JobResult::Failed("too late".into())));
     }
 }

@@ -2,10 +2,10 @@
 //!
 //! Job names are derived from request names, so repeating a step after a crash is harmless.
 
-use cluster_client::status::outcome::Outcome;
+use cluster_client::status::outcome::RequestOutcome;
 
 /// Marks the status message of a running Job, which preserves a pod's problem after its deletion.
-const IS_RUNNING: &str = " is running";
+const RUNNING_MARKER: &str = " is running";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct RequestView {
@@ -15,7 +15,7 @@ pub(crate) struct RequestView {
     /// Restricts the backup to this node.
     pub(crate) node: Option<String>,
     /// `None` if the request has no status yet.
-    pub(crate) outcome: Option<Outcome>,
+    pub(crate) outcome: Option<RequestOutcome>,
     /// The message of the latest condition.
     pub(crate) last_message: String,
     /// The Job recorded in the request's status.
@@ -28,18 +28,18 @@ pub(crate) struct JobView {
     /// UID of the owning request.
     pub(crate) owner_uid: String,
     pub(crate) node: Option<String>,
-    pub(crate) end: Option<JobEnd>,
+    pub(crate) end: Option<JobResult>,
     pub(crate) pod_problem: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum JobEnd {
+pub(crate) enum JobResult {
     Complete,
     Failed(String),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Action {
+pub(crate) enum RequestAction {
     /// Create a Job on `node`, or for the request's PersistentVolumeClaim if `node` is `None`.
     CreateJob {
         request: String,
@@ -47,24 +47,29 @@ pub(crate) enum Action {
     },
     WriteOutcome {
         request: String,
-        outcome: Outcome,
+        outcome: RequestOutcome,
         message: String,
     },
 }
 
 /// Plans the next actions for all requests. `nodes` lists the nodes to back up, in order.
-pub(crate) fn decide(requests: &[RequestView], jobs: &[JobView], nodes: &[String]) -> Vec<Action> {
+pub(crate) fn plan_actions(
+    requests: &[RequestView],
+    jobs: &[JobView],
+    nodes: &[String],
+) -> Vec<RequestAction> {
     let mut all = Vec::new();
-    let write_outcome =
-        |request: &RequestView, outcome: Outcome, message: String| Action::WriteOutcome {
+    let write_outcome = |request: &RequestView, outcome: RequestOutcome, message: String| {
+        RequestAction::WriteOutcome {
             request: request.name.clone(),
             outcome,
             message,
-        };
+        }
+    };
     let mut current = None;
     let mut waiting = Vec::new();
     for request in requests {
-        if matches!(request.outcome, Some(outcome) if outcome != Outcome::Pending) {
+        if matches!(request.outcome, Some(outcome) if outcome != RequestOutcome::Pending) {
             continue;
         }
         let mut own: Vec<_> = jobs
@@ -80,9 +85,13 @@ pub(crate) fn decide(requests: &[RequestView], jobs: &[JobView], nodes: &[String
         current.get_or_insert(&request.name);
         all.push(if own.is_empty() {
             let job = request.job.as_deref().unwrap_or_default();
-            write_outcome(request, Outcome::Failed, format!("Job {job} was deleted"))
+            write_outcome(
+                request,
+                RequestOutcome::Failed,
+                format!("Job {job} was deleted"),
+            )
         } else {
-            next_action(request, &own, &nodes_of_request(request, nodes))
+            next_action(request, &own, &target_nodes(request, nodes))
         });
     }
     waiting.sort_by(|one, other| one.name.cmp(&other.name));
@@ -92,20 +101,20 @@ pub(crate) fn decide(requests: &[RequestView], jobs: &[JobView], nodes: &[String
         );
         let pending = waiting
             .into_iter()
-            .map(|request| write_outcome(request, Outcome::Pending, message.clone()));
+            .map(|request| write_outcome(request, RequestOutcome::Pending, message.clone()));
         all.extend(pending);
         return all;
     }
     let Some((first, others)) = waiting.split_first() else {
         return all;
     };
-    all.push(match (&first.pvc, nodes_of_request(first, nodes).first()) {
-        (None, None) => write_outcome(first, Outcome::Failed, no_node_message(first)),
-        (None, Some(node)) => Action::CreateJob {
+    all.push(match (&first.pvc, target_nodes(first, nodes).first()) {
+        (None, None) => write_outcome(first, RequestOutcome::Failed, no_node_message(first)),
+        (None, Some(node)) => RequestAction::CreateJob {
             request: first.name.clone(),
             node: Some(node.clone()),
         },
-        (Some(_), _) => Action::CreateJob {
+        (Some(_), _) => RequestAction::CreateJob {
             request: first.name.clone(),
             node: None,
         },
@@ -118,12 +127,12 @@ pub(crate) fn decide(requests: &[RequestView], jobs: &[JobView], nodes: &[String
     all.extend(
         others
             .iter()
-            .map(|request| write_outcome(request, Outcome::Skipped, message.clone())),
+            .map(|request| write_outcome(request, RequestOutcome::Skipped, message.clone())),
     );
     all
 }
 
-fn nodes_of_request(request: &RequestView, nodes: &[String]) -> Vec<String> {
+fn target_nodes(request: &RequestView, nodes: &[String]) -> Vec<String> {
     let is_for = |node: &&String| request.node.as_ref().is_none_or(|only| only == *node);
     nodes.iter().filter(is_for).cloned().collect()
 }
@@ -143,8 +152,8 @@ fn no_node_message(request: &RequestView) -> String {
 }
 
 /// Plans the next action for a request that already has a Job.
-fn next_action(request: &RequestView, jobs: &[&JobView], nodes: &[String]) -> Action {
-    let write_outcome = |outcome, message| Action::WriteOutcome {
+fn next_action(request: &RequestView, jobs: &[&JobView], nodes: &[String]) -> RequestAction {
+    let write_outcome = |outcome, message| RequestAction::WriteOutcome {
         request: request.name.clone(),
         outcome,
         message,
@@ -156,7 +165,7 @@ fn next_action(request: &RequestView, jobs: &[&JobView], nodes: &[String]) -> Ac
     let place = |job: &JobView| format!("Job {}{}", job.name, on_node(job));
     let done = jobs
         .iter()
-        .filter(|job| job.end == Some(JobEnd::Complete))
+        .filter(|job| job.end == Some(JobResult::Complete))
         .count();
     let running = jobs.iter().find(|job| job.end.is_none());
     if let Some(job) = running {
@@ -167,19 +176,19 @@ fn next_action(request: &RequestView, jobs: &[&JobView], nodes: &[String]) -> Ac
             String::new()
         };
         let message = format!(
-            "{so_far}Job {}{IS_RUNNING}{}{}",
+            "{so_far}Job {}{RUNNING_MARKER}{}{}",
             job.name,
             on_node(job),
             pod.collect::<String>()
         );
-        return write_outcome(Outcome::Pending, message);
+        return write_outcome(RequestOutcome::Pending, message);
     }
     if request.pvc.is_none()
         && let Some(node) = nodes
             .iter()
             .find(|node| jobs.iter().all(|job| job.node.as_ref() != Some(node)))
     {
-        return Action::CreateJob {
+        return RequestAction::CreateJob {
             request: request.name.clone(),
             node: Some(node.clone()),
         };
@@ -187,7 +196,7 @@ fn next_action(request: &RequestView, jobs: &[&JobView], nodes: &[String]) -> Ac
     let failed: Vec<_> = jobs
         .iter()
         .filter_map(|job| match &job.end {
-            Some(JobEnd::Failed(why)) => Some(format!(
+            Some(JobResult::Failed(why)) => Some(format!(
                 "{}: {}",
                 place(job),
                 // The pod's problem is more specific, but a Job past its deadline has no pod left.
@@ -199,7 +208,7 @@ fn next_action(request: &RequestView, jobs: &[&JobView], nodes: &[String]) -> Ac
     if failed.is_empty() {
         let places: Vec<_> = jobs.iter().map(|job| place(job)).collect();
         return write_outcome(
-            Outcome::Completed,
+            RequestOutcome::Completed,
             format!("backup completed and verified ({})", places.join(", ")),
         );
     }
@@ -212,12 +221,12 @@ fn next_action(request: &RequestView, jobs: &[&JobView], nodes: &[String]) -> Ac
     // The pods are gone, but the previous message may still describe their problem.
     let had_problem = request
         .last_message
-        .split_once(IS_RUNNING)
+        .split_once(RUNNING_MARKER)
         .is_some_and(|(_, rest)| rest.contains(": "));
     if had_problem && jobs.iter().all(|job| job.pod_problem.is_none()) {
         message += &format!(" (previous status: {})", request.last_message);
     }
-    write_outcome(Outcome::Failed, message)
+    write_outcome(RequestOutcome::Failed, message)
 }
 
 #[cfg(test)]
@@ -243,7 +252,7 @@ mod tests {
         }
     }
 
-    fn job(of: &str, node: Option<&str>, end: Option<JobEnd>) -> JobView {
+    fn job(of: &str, node: Option<&str>, end: Option<JobResult>) -> JobView {
         JobView {
             name: format!("{of}-{}", node.unwrap_or("pvc")),
             owner_uid: format!("uid-{of}"),
@@ -258,14 +267,14 @@ mod tests {
     }
 
     /// Returns a short description of each planned action.
-    fn decided(requests: &[RequestView], jobs: &[JobView], on: &[&str]) -> Vec<String> {
-        decide(requests, jobs, &nodes(on))
+    fn planned_actions(requests: &[RequestView], jobs: &[JobView], on: &[&str]) -> Vec<String> {
+        plan_actions(requests, jobs, &nodes(on))
             .into_iter()
             .map(|decision| match decision {
-                Action::CreateJob { request, node } => {
+                RequestAction::CreateJob { request, node } => {
                     format!("{request} make {}", node.unwrap_or_default())
                 }
-                Action::WriteOutcome {
+                RequestAction::WriteOutcome {
                     request, outcome, ..
                 } => format!("{request} {outcome:?}"),
             })
@@ -273,46 +282,49 @@ mod tests {
     }
 
     #[test]
-    fn of_several_the_first_by_name_is_made_and_the_others_are_skipped() {
+    fn first_request_by_name_runs_and_others_are_skipped() {
         let all = [with_pvc("c"), with_pvc("a"), with_pvc("b")];
         assert_eq!(
-            decided(&all, &[], &["n1"]),
+            planned_actions(&all, &[], &["n1"]),
             ["a make ", "b Skipped", "c Skipped"]
         );
     }
 
     #[test]
-    fn while_one_is_made_the_others_wait() {
+    fn requests_wait_while_another_runs() {
         let running = job("b", Some("n1"), None);
         assert_eq!(
-            decided(&[request("a"), request("b")], &[running], &["n1"]),
+            planned_actions(&[request("a"), request("b")], &[running], &["n1"]),
             ["b Pending", "a Pending"]
         );
     }
 
     #[test]
-    fn one_node_comes_after_another_and_each_failure_is_told() {
+    fn nodes_run_in_sequence_and_failures_are_reported() {
         let on = ["n1", "n2", "n3"];
         let end = |node, end| job("a", Some(node), Some(end));
         let mut jobs = Vec::new();
         for node in on {
             assert_eq!(
-                decided(&[request("a")], &jobs, &on),
+                planned_actions(&[request("a")], &jobs, &on),
                 [format!("a make {node}")]
             );
-            jobs.push(end(node, JobEnd::Complete));
+            jobs.push(end(node, JobResult::Complete));
         }
-        assert_eq!(decided(&[request("a")], &jobs, &on), ["a Completed"]);
+        assert_eq!(
+            planned_actions(&[request("a")], &jobs, &on),
+            ["a Completed"]
+        );
         jobs.pop();
-        jobs.push(end("n3", JobEnd::Failed("the disk is full".into())));
-        let actions = decide(&[request("a")], &jobs, &nodes(&on));
-        let Some(Action::WriteOutcome {
+        jobs.push(end("n3", JobResult::Failed("the disk is full".into())));
+        let actions = plan_actions(&[request("a")], &jobs, &nodes(&on));
+        let Some(RequestAction::WriteOutcome {
             outcome, message, ..
         }) = actions.first()
         else {
             panic!("the outcome is written");
         };
-        assert_eq!(*outcome, Outcome::Failed);
+        assert_eq!(*outcome, RequestOutcome::Failed);
         assert!(
             message.starts_with("backup succeeded on 2/3 nodes"),
             "{message}"
@@ -324,61 +336,67 @@ mod tests {
     }
 
     #[test]
-    fn what_a_pod_that_is_gone_waited_for_is_still_told() {
+    fn problem_of_deleted_pod_is_still_reported() {
         let waits = JobView {
             pod_problem: Some("pod a-n1-x: ErrImagePull".into()),
             ..job("a", Some("n1"), None)
         };
-        let message = |request: &RequestView, job: JobView| match decide(
+        let message = |request: &RequestView, job: JobView| match plan_actions(
             std::slice::from_ref(request),
             &[job],
             &nodes(&["n1"]),
         )
         .pop()
         {
-            Some(Action::WriteOutcome { message, .. }) => message,
+            Some(RequestAction::WriteOutcome { message, .. }) => message,
             other => panic!("{other:?} tells nothing"),
         };
         let first = message(&request("a"), waits);
         let pending = RequestView {
-            outcome: Some(Outcome::Pending),
+            outcome: Some(RequestOutcome::Pending),
             last_message: first,
             ..request("a")
         };
-        let overdue = JobEnd::Failed("Job was active longer than specified deadline".into());
+        let overdue = JobResult::Failed("Job was active longer than specified deadline".into());
         let last = message(&pending, job("a", Some("n1"), Some(overdue)));
         assert!(last.contains("longer than specified"), "{last}");
         assert!(last.contains("ErrImagePull"), "{last}");
     }
 
     #[test]
-    fn a_request_for_one_node_is_made_there_or_refused() {
+    fn single_node_request_runs_there_or_fails() {
         let only = |node: &str| RequestView {
             node: Some(node.into()),
             ..request("a")
         };
-        assert_eq!(decided(&[only("n2")], &[], &["n1", "n2"]), ["a make n2"]);
-        assert_eq!(decided(&[only("n7")], &[], &["n1", "n2"]), ["a Failed"]);
-        let done = job("a", Some("n2"), Some(JobEnd::Complete));
         assert_eq!(
-            decided(&[only("n2")], &[done], &["n1", "n2"]),
+            planned_actions(&[only("n2")], &[], &["n1", "n2"]),
+            ["a make n2"]
+        );
+        assert_eq!(
+            planned_actions(&[only("n7")], &[], &["n1", "n2"]),
+            ["a Failed"]
+        );
+        let done = job("a", Some("n2"), Some(JobResult::Complete));
+        assert_eq!(
+            planned_actions(&[only("n2")], &[done], &["n1", "n2"]),
             ["a Completed"]
         );
     }
 
     #[test]
-    fn what_has_an_end_keeps_it_and_a_job_that_was_deleted_is_one() {
+    fn outcome_is_final_and_deleted_job_fails_request() {
         let over = RequestView {
-            outcome: Some(Outcome::Completed),
+            outcome: Some(RequestOutcome::Completed),
             ..request("a")
         };
-        assert_eq!(decided(&[over], &[], &["n1"]), Vec::<String>::new());
+        assert_eq!(planned_actions(&[over], &[], &["n1"]), Vec::<String>::new());
         let lost = RequestView {
-            outcome: Some(Outcome::Pending),
+            outcome: Some(RequestOutcome::Pending),
             job: Some("a-n1".into()),
             ..request("a")
         };
-        assert_eq!(decided(&[lost], &[], &["n1"]), ["a Failed"]);
-        assert_eq!(decided(&[request("a")], &[], &[]), ["a Failed"]);
+        assert_eq!(planned_actions(&[lost], &[], &["n1"]), ["a Failed"]);
+        assert_eq!(planned_actions(&[request("a")], &[], &[]), ["a Failed"]);
     }
 }

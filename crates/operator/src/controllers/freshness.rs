@@ -5,23 +5,28 @@
 
 use super::backup_progress::{BackupMark, BackupProgress};
 use crate::cache::Cache;
-use crate::context::{Context, OtherFields};
+use crate::context::{Context, ExtraStatusFields};
 use crate::options::FRESHNESS as NAME;
-use crate::state::NodeState;
+use crate::state::EvaluatedNode;
 use cluster_api::annotations::placement::has_server_pods;
 use cluster_api::conditions::{ConditionType, StatusReason};
-use cluster_api::freshness::{Judgement, NodeView, Verdict, judge, sum_up, with_history_off};
+use cluster_api::freshness::{
+    FreshnessSummary, NodeFreshness, NodeObservation, evaluate_node, summarize_nodes,
+    with_tiered_retention_note,
+};
 use cluster_api::resources::{BACKUP_ANNOTATION, Backup, DEFAULT_BACKUP, EtcdBackup, NodeBackup};
 use cluster_api::validation::{ValidBackup, validate};
 use cluster_client::api_error_message;
-use cluster_client::cluster_info::gate_off_message;
+use cluster_client::cluster_info::feature_gate_disabled_message;
 use cluster_client::error::ignore_not_found;
 use cluster_client::lenient;
 use cluster_client::lenient::Lenient;
-use cluster_client::node_backups::{creation_time, estimate_newest_seen_at, written_by_node};
+use cluster_client::node_backups::{
+    creation_time, estimate_newest_seen_at, last_server_write_time,
+};
 use cluster_client::pods::problems::server_problem;
 use cluster_client::status::conditions::ConditionUpdate;
-use cluster_client::status::outcome::{Outcome, outcome};
+use cluster_client::status::outcome::{RequestOutcome, current_outcome};
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Node;
@@ -37,20 +42,20 @@ use std::time::Duration;
 
 const MANAGER: &str = "etcd-lifeboat-operator-freshness";
 const CONDITION: ConditionType = ConditionType::Degraded;
-const SETTLE: Duration = Duration::from_millis(500);
-const TRY_AGAIN: Duration = Duration::from_secs(10);
+const DEBOUNCE: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// Evaluation interval when nothing changes.
-const EVALUATE_EVERY: Duration = Duration::from_secs(300);
+const EVALUATION_INTERVAL: Duration = Duration::from_secs(300);
 /// Age at which `lastEvaluated` is rewritten in an otherwise unchanged status. Slightly less than
-/// `EVALUATE_EVERY`.
-const RENEWED_EVERY: SignedDuration = SignedDuration::from_secs(290);
+/// `EVALUATION_INTERVAL`.
+const STATUS_REFRESH_INTERVAL: SignedDuration = SignedDuration::from_secs(290);
 /// Evaluation interval while backups are stale, because node readiness is not watched.
-const STALE_EVALUATED_EVERY: SignedDuration = SignedDuration::from_secs(30);
-const LEFT_NODES_KEPT: SignedDuration = SignedDuration::from_hours(24);
+const STALE_EVALUATION_INTERVAL: SignedDuration = SignedDuration::from_secs(30);
+const REMOVED_NODE_RETENTION: SignedDuration = SignedDuration::from_hours(24);
 
 /// Delay after startup before stale nodes are reported. After an API server outage, nodes write
 /// their status within 30 s.
-const NODES_CATCH_UP: SignedDuration = SignedDuration::from_secs(45);
+const STARTUP_GRACE_PERIOD: SignedDuration = SignedDuration::from_secs(45);
 
 /// In-memory state that is carried between evaluations.
 #[derive(Default)]
@@ -74,17 +79,17 @@ pub(crate) async fn run(context: Arc<Context>, cache: Arc<Cache>) {
     let mut changes = cache.changes();
     let mut memory = EvaluationState::default();
     loop {
-        tokio::time::sleep(SETTLE).await;
+        tokio::time::sleep(DEBOUNCE).await;
         changes.mark_unchanged();
         let again = match evaluate(&context, &cache, &mut memory).await {
             Ok(look_again_at) => look_again_at
                 .and_then(|at| Duration::try_from(at.duration_since(Timestamp::now())).ok())
-                .map_or(EVALUATE_EVERY, |wait| wait + SETTLE)
-                .min(EVALUATE_EVERY),
+                .map_or(EVALUATION_INTERVAL, |wait| wait + DEBOUNCE)
+                .min(EVALUATION_INTERVAL),
             Err(error) => {
                 tracing::warn!("controller {NAME}: {}", api_error_message(&error));
                 context.state.count_error(NAME);
-                TRY_AGAIN
+                RETRY_DELAY
             }
         };
         if matches!(
@@ -155,10 +160,10 @@ async fn evaluate_nodes(
     };
     if !context.options.automated_backup {
         context.state.update(|state| state.nodes.clear());
-        let off = Judgement {
+        let off = FreshnessSummary {
             degraded: true,
             reason: StatusReason::FeatureGateOff,
-            message: gate_off_message(),
+            message: feature_gate_disabled_message(),
             look_again_at: None,
         };
         write_condition(context, default, &off).await?;
@@ -168,7 +173,10 @@ async fn evaluate_nodes(
         memory.valid = Some(valid);
     }
     let since = memory.spec_since(default, now);
-    let valid = memory.valid.clone().unwrap_or_else(ValidBackup::of_servers);
+    let valid = memory
+        .valid
+        .clone()
+        .unwrap_or_else(ValidBackup::for_default_backup);
     let (Ok(schedule), Ok(zone)) = (
         Schedule::parse(&valid.schedule),
         TimeZone::get(&valid.time_zone),
@@ -192,17 +200,20 @@ async fn evaluate_nodes(
         let joined = memory.needs_backups_since(node, now);
         let report = reports.get(name);
         let advanced_at = report.and_then(|report| memory.newest_seen_at(report, now));
-        let view = NodeView {
+        let view = NodeObservation {
             name,
             covered_since: joined.max(since),
             reported: report.and_then(|report| report.status.as_ref()),
             advanced_at,
             pod_problem: server_problem(name, &pods, None).filter(|_| has_pods),
         };
-        let verdict = judge_node(context, view, |view| judge(&schedule, &zone, view, now)).await?;
-        let state = NodeState {
-            applicable: !matches!(verdict, Verdict::NotApplicable(_)),
-            fresh: matches!(verdict, Verdict::Fresh { .. }),
+        let verdict = evaluate_node(context, view, |view| {
+            evaluate_node(&schedule, &zone, view, now)
+        })
+        .await?;
+        let state = EvaluatedNode {
+            applicable: !matches!(verdict, NodeFreshness::NotApplicable(_)),
+            fresh: matches!(verdict, NodeFreshness::Fresh { .. }),
             advanced_at,
         };
         states.insert(name.clone(), state);
@@ -222,14 +233,14 @@ async fn evaluate_nodes(
             ))
         })
         .collect();
-    let mut judged = with_history_off(sum_up(&verdicts), &off);
+    let mut judged = with_tiered_retention_note(summarize_nodes(&verdicts), &off);
     if judged.degraded {
-        let soon = now.checked_add(STALE_EVALUATED_EVERY).ok();
+        let soon = now.checked_add(STALE_EVALUATION_INTERVAL).ok();
         judged.look_again_at = judged.look_again_at.into_iter().chain(soon).min();
     }
     let known_from = memory
         .started
-        .and_then(|at| at.checked_add(NODES_CATCH_UP).ok());
+        .and_then(|at| at.checked_add(STARTUP_GRACE_PERIOD).ok());
     if let Some(known_from) = known_from.filter(|from| judged.degraded && *from > now) {
         // Leave the condition unchanged until the nodes have had time to report.
         judged.look_again_at = Some(known_from);
@@ -240,13 +251,13 @@ async fn evaluate_nodes(
 }
 
 /// Evaluates a node. If its backups are stale, checks whether node readiness is the cause.
-async fn judge_node(
+async fn evaluate_node(
     context: &Context,
-    mut view: NodeView<'_>,
-    judge: impl Fn(&NodeView<'_>) -> Verdict,
-) -> Result<Verdict, kube::Error> {
+    mut view: NodeObservation<'_>,
+    judge: impl Fn(&NodeObservation<'_>) -> NodeFreshness,
+) -> Result<NodeFreshness, kube::Error> {
     let verdict = judge(&view);
-    if matches!(verdict, Verdict::Stale(_))
+    if matches!(verdict, NodeFreshness::Stale(_))
         && let Some(problem) = node_problem(context, view.name).await?
     {
         view.pod_problem = Some(problem);
@@ -285,7 +296,7 @@ impl EvaluationState {
         let status = report.status.as_ref()?;
         let newest = status.last_verified.as_ref()?;
         let name = report.name_any();
-        let mark = BackupMark::of(newest);
+        let mark = BackupMark::from_entry(newest);
         if let Some(known) = self.advanced.get_mut(&name) {
             known.update(mark, now);
             return Some(known.at);
@@ -323,18 +334,18 @@ fn evaluate_requests(
     since: Timestamp,
     requests: &[Arc<EtcdBackup>],
     now: Timestamp,
-) -> Judgement {
+) -> FreshnessSummary {
     let ended = requests.iter().filter_map(|request| {
-        let (outcome, condition) = outcome(request)?;
+        let (outcome, condition) = current_outcome(request)?;
         let at = condition.last_transition_time.0;
-        matches!(outcome, Outcome::Completed | Outcome::Failed)
+        matches!(outcome, RequestOutcome::Completed | RequestOutcome::Failed)
             .then(|| (at, outcome, request.name_any(), condition.message))
     });
     let ended: Vec<_> = ended.collect();
     let newest = ended.iter().max_by_key(|(at, ..)| *at);
     let completed = ended
         .iter()
-        .filter(|(_, outcome, ..)| *outcome == Outcome::Completed)
+        .filter(|(_, outcome, ..)| *outcome == RequestOutcome::Completed)
         .map(|(at, ..)| *at)
         .max();
     let freshness = match (
@@ -342,7 +353,7 @@ fn evaluate_requests(
         TimeZone::get(&valid.time_zone),
     ) {
         (Ok(schedule), Ok(zone)) => {
-            schedule_freshness::judge(&schedule, &zone, completed, since, now)
+            schedule_freshness::evaluate_freshness(&schedule, &zone, completed, since, now)
         }
         // `validate` has already parsed both.
         _ => Freshness::Pending { until: None },
@@ -351,13 +362,13 @@ fn evaluate_requests(
         Freshness::Fresh { until } | Freshness::Pending { until } => until,
         Freshness::Stale { .. } => None,
     };
-    let judged = |degraded, reason, message| Judgement {
+    let judged = |degraded, reason, message| FreshnessSummary {
         degraded,
         reason,
         message,
         look_again_at: until.filter(|_| !degraded),
     };
-    if let Some((_, Outcome::Failed, name, message)) = newest {
+    if let Some((_, RequestOutcome::Failed, name, message)) = newest {
         return judged(
             true,
             StatusReason::LastBackupFailed,
@@ -391,7 +402,7 @@ fn evaluate_requests(
 async fn write_condition(
     context: &Context,
     backup: &Backup,
-    judged: &Judgement,
+    judged: &FreshnessSummary,
 ) -> Result<(), kube::Error> {
     let update = ConditionUpdate {
         type_: CONDITION,
@@ -407,9 +418,10 @@ async fn write_condition(
         let evaluated_at: Timestamp = status.last_evaluated.as_ref()?.parse().ok()?;
         Some(evaluated_at)
     });
-    let is_renewed = evaluated_at.is_some_and(|at| now.duration_since(at).abs() < RENEWED_EVERY);
+    let is_renewed =
+        evaluated_at.is_some_and(|at| now.duration_since(at).abs() < STATUS_REFRESH_INTERVAL);
     let evaluated_at = now.strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
-    let others = OtherFields {
+    let others = ExtraStatusFields {
         have_changed: !is_renewed,
         values: [("lastEvaluated".into(), evaluated_at.into())]
             .into_iter()
@@ -434,8 +446,9 @@ async fn delete_old_node_backups(
         if nodes.iter().any(|node| node.name_any() == name) {
             continue;
         }
-        let written = written_by_node(&report).unwrap_or_else(|| creation_time(&report.metadata));
-        let Ok(goes_at) = written.checked_add(LEFT_NODES_KEPT) else {
+        let written =
+            last_server_write_time(&report).unwrap_or_else(|| creation_time(&report.metadata));
+        let Ok(goes_at) = written.checked_add(REMOVED_NODE_RETENTION) else {
             continue;
         };
         if goes_at > now {

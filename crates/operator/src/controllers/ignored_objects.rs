@@ -3,20 +3,20 @@
 
 use crate::context::Context;
 use cluster_api::conditions::StatusReason;
-use cluster_client::api_group::ignored;
+use cluster_client::api_group::list_ignored_objects;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Also the grace period for a migration, during which objects exist in both groups.
-const LOOK_EVERY: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_secs(60);
 
 pub(crate) async fn run(context: Arc<Context>) {
     let mut reported = BTreeMap::new();
     loop {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let mut now = BTreeMap::new();
-        for found in ignored(&context.client, context.cluster.group).await {
+        for found in list_ignored_objects(&context.client, context.cluster.group).await {
             let object = &found.object;
             let name = format!("{:?} {:?}", object.api_version, object.name);
             if !reported.contains_key(&name) {

@@ -3,12 +3,12 @@
 //! OpenShift's objects are only read. Ours keeps its settings if the original is missing or
 //! invalid, or if its CRD is missing or incompatible.
 
-use super::on_change::{self, Answer};
+use super::on_change::{self, CachedResult};
 use crate::cache::Cache;
 use crate::context::Context;
-use cluster_api::api_group::Group;
+use cluster_api::api_group::ApiGroup;
 use cluster_api::resources::Backup;
-use cluster_api::settings::{FOLLOW_OPENSHIFT, Settings, follows, is_follow_only};
+use cluster_api::settings::{BackupSettings, FOLLOW_OPENSHIFT, follows, is_follow_only};
 use cluster_client::crd_schema::has_backup_fields;
 use cluster_client::lenient;
 use cluster_client::lenient::Lenient;
@@ -25,26 +25,29 @@ const NAME: &str = "followed-backups";
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(crate) async fn run(context: Arc<Context>, cache: Arc<Cache>) {
-    let polled = Answer::default();
+    let polled = CachedResult::default();
     let act = || {
         let mut followers = cache.backups.state();
         followers.retain(|backup| backup.annotations().contains_key(FOLLOW_OPENSHIFT));
         let names: BTreeSet<_> = followers.iter().map(|backup| backup.name_any()).collect();
-        let following = follow(&context, followers);
+        let following = sync_followers(&context, followers);
         polled.get(names, |()| POLL_INTERVAL, following).boxed()
     };
     on_change::run(&context, &cache, NAME, act).await;
 }
 
-async fn follow(context: &Context, followers: Vec<Arc<Backup>>) -> Result<(), kube::Error> {
+async fn sync_followers(context: &Context, followers: Vec<Arc<Backup>>) -> Result<(), kube::Error> {
     if followers.is_empty() {
         return Ok(());
     }
     let crds: Api<CustomResourceDefinition> = Api::all(context.client.clone());
-    let crd = crds.get_opt(&Group::OpenShift.crd_name::<Backup>()).await?;
+    let crd = crds
+        .get_opt(&ApiGroup::OpenShift.crd_name::<Backup>())
+        .await?;
     let is_usable = crd.as_ref().is_some_and(has_backup_fields);
-    let originals: Api<Lenient<Backup>> = Api::all_with(context.client.clone(), &Group::OpenShift);
-    let own: Api<Backup> = Api::all_with(context.client.clone(), &Group::Lifeboat);
+    let originals: Api<Lenient<Backup>> =
+        Api::all_with(context.client.clone(), &ApiGroup::OpenShift);
+    let own: Api<Backup> = Api::all_with(context.client.clone(), &ApiGroup::Lifeboat);
     for follower in followers {
         let name = follower.name_any();
         let original = if is_usable {
@@ -56,7 +59,7 @@ async fn follow(context: &Context, followers: Vec<Arc<Backup>>) -> Result<(), ku
             follows(follower.annotations(), &original.uid().unwrap_or_default())
         });
         let mut updated = (*follower).clone();
-        match original.as_ref().map(Settings::from_backup) {
+        match original.as_ref().map(BackupSettings::from_backup) {
             // Keep annotations that only the follower has.
             Some(settings) if settings.is_valid(&name) => {
                 updated.spec = settings.spec;

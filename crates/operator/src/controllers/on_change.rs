@@ -7,13 +7,13 @@ use futures::future::BoxFuture;
 use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
 
-const SETTLE: Duration = Duration::from_millis(500);
-const TRY_AGAIN: Duration = Duration::from_secs(5);
+const DEBOUNCE: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Controllers also run without a change, because deadlines pass and not everything is watched.
-const LOOK_EVERY: Duration = Duration::from_secs(10);
+const RESYNC_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Calls `act` on every change and periodically, until the watches end. Because that is often,
-/// `act` should cache its API requests with `Answer`.
+/// `act` should cache its API requests with `CachedResult`.
 pub(crate) async fn run<'a>(
     context: &'a Context,
     cache: &'a Cache,
@@ -23,14 +23,14 @@ pub(crate) async fn run<'a>(
     cache.ready().await;
     let mut changes = cache.changes();
     loop {
-        tokio::time::sleep(SETTLE).await;
+        tokio::time::sleep(DEBOUNCE).await;
         changes.mark_unchanged();
         if let Err(error) = act().await {
             tracing::warn!("controller {name}: {}", api_error_message(&error));
             context.state.count_error(name);
-            tokio::time::sleep(TRY_AGAIN).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         } else if matches!(
-            tokio::time::timeout(LOOK_EVERY, changes.changed()).await,
+            tokio::time::timeout(RESYNC_INTERVAL, changes.changed()).await,
             Ok(Err(_))
         ) {
             return;
@@ -40,15 +40,15 @@ pub(crate) async fn run<'a>(
 
 /// Caches the result of API requests until their inputs change or it expires. Most changes in a
 /// cluster do not affect the result.
-pub(crate) struct Answer<I, T>(Mutex<Option<(I, T, Instant)>>);
+pub(crate) struct CachedResult<I, T>(Mutex<Option<(I, T, Instant)>>);
 
-impl<I, T> Default for Answer<I, T> {
+impl<I, T> Default for CachedResult<I, T> {
     fn default() -> Self {
-        Answer(Mutex::new(None))
+        CachedResult(Mutex::new(None))
     }
 }
 
-impl<I: PartialEq, T: Clone> Answer<I, T> {
+impl<I: PartialEq, T: Clone> CachedResult<I, T> {
     /// Returns the cached value if it is still valid, and otherwise awaits `ask`. Errors are not
     /// cached.
     pub(crate) async fn get<E>(
@@ -78,9 +78,9 @@ mod tests {
     use std::cell::Cell;
 
     #[tokio::test]
-    async fn the_api_server_is_asked_again_only_after_a_change_or_an_error_or_a_while() {
+    async fn result_is_cached_until_change_error_or_expiry() {
         let asked = Cell::new(0);
-        let answer = Answer::default();
+        let answer = CachedResult::default();
         let get = async |inputs: &'static str, counts_for, result: Result<(), ()>| {
             let ask = async {
                 asked.set(asked.get() + 1);

@@ -4,27 +4,27 @@
 //! `Backup` gets a CronJob that creates `EtcdBackup`s.
 
 use crate::cache::Cache;
-use crate::context::{Context, OtherFields};
+use crate::context::{Context, ExtraStatusFields};
 use crate::objects::cron_job::{cron_job, cron_job_name};
 use crate::objects::daemon_set::{daemon_set, daemon_set_name};
 use crate::options::PERIODIC_BACKUP as NAME;
-use cluster_api::annotations::change_log::changes_without;
-use cluster_api::annotations::defragmentation::defragment_between;
+use cluster_api::annotations::change_log::excluded_key_prefixes;
+use cluster_api::annotations::defragmentation::parse_defrag_window;
 use cluster_api::annotations::placement::{
-    Placement, SERVERS, STORAGE, STORAGE_CLASS, Servers, VOLUME_SIZE,
+    BackupPlacement, SERVERS, STORAGE, STORAGE_CLASS, ServerDeployment, VOLUME_SIZE,
 };
-use cluster_api::annotations::snapshot_source::source;
+use cluster_api::annotations::snapshot_source::parse_source_annotation;
 use cluster_api::annotations::tiered_retention::{
-    KEEP_DAILY, KEEP_HOURLY, history, history_of_flags,
+    KEEP_DAILY, KEEP_HOURLY, parse_tiered_retention, tiered_retention_from_flags,
 };
 use cluster_api::conditions::{ConditionType, StatusReason};
 use cluster_api::resources::{Backup, DEFAULT_BACKUP};
 use cluster_api::validation::{ValidBackup, validate};
 use cluster_client::api_error_message;
-use cluster_client::cluster_info::gate_off_message;
+use cluster_client::cluster_info::feature_gate_disabled_message;
 use cluster_client::error::ignore_not_found;
-use cluster_client::names::{DAEMON_SET, FIELD_MANAGER};
-use cluster_client::node_layout::from_label;
+use cluster_client::names::{FIELD_MANAGER, SERVER_DAEMON_SET};
+use cluster_client::node_layout::layout_from_label;
 use cluster_client::pvc::{pvc_exists, pvc_missing_message};
 use cluster_client::status::conditions::ConditionUpdate;
 use jiff::Timestamp;
@@ -34,7 +34,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::api::{Api, DeleteParams, ObjectMeta};
 use kube::{Resource, ResourceExt};
 use platform::NodeLayout;
-use policy::retention::tiers::History;
+use policy::retention::tiers::TieredRetention;
 use policy::schedule::cron::Schedule;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -42,9 +42,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 const CONDITION: ConditionType = ConditionType::PeriodicBackupControllerDegraded;
-const SETTLE: Duration = Duration::from_millis(300);
-const TRY_AGAIN: Duration = Duration::from_secs(10);
-const REFUSED_AGAIN: Duration = Duration::from_secs(60);
+const DEBOUNCE: Duration = Duration::from_millis(300);
+const RETRY_DELAY: Duration = Duration::from_secs(10);
+const REJECTED_RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// Reconciles when an input changes, and when the `nextRun` time of a `Backup` has passed.
 pub(crate) async fn run(context: Arc<Context>, cache: Arc<Cache>) {
@@ -53,7 +53,7 @@ pub(crate) async fn run(context: Arc<Context>, cache: Arc<Cache>) {
     let mut applied = None;
     let mut again_at: Option<Instant> = None;
     loop {
-        tokio::time::sleep(SETTLE).await;
+        tokio::time::sleep(DEBOUNCE).await;
         changes.mark_unchanged();
         let inputs = inputs(&cache);
         if applied.as_ref() != Some(&inputs) || again_at.is_some_and(|at| at <= Instant::now()) {
@@ -109,18 +109,18 @@ fn inputs(cache: &Cache) -> BTreeSet<String> {
     for pvc in cache.pvcs.state() {
         inputs.insert(format!("PVC {}", pvc.name_any()));
     }
-    let layouts = layouts(cache).into_iter();
+    let layouts = labeled_layouts(cache).into_iter();
     inputs.extend(layouts.map(|layout| format!("layout {layout}")));
     inputs.insert(format!("hardened {}", cache.has_hardened_node()));
     inputs
 }
 
 /// Returns the layouts named by node labels.
-fn layouts(cache: &Cache) -> BTreeSet<NodeLayout> {
+fn labeled_layouts(cache: &Cache) -> BTreeSet<NodeLayout> {
     let nodes = cache.nodes.state();
     nodes
         .iter()
-        .filter_map(|node| from_label(&**node))
+        .filter_map(|node| layout_from_label(&**node))
         .collect()
 }
 
@@ -140,7 +140,7 @@ async fn reconcile_all(context: &Context, cache: &Cache) -> Option<Duration> {
                     api_error_message(&error)
                 );
                 context.state.count_error(NAME);
-                Some(TRY_AGAIN)
+                Some(RETRY_DELAY)
             });
         again = again.into_iter().chain(delay).min();
     }
@@ -156,7 +156,10 @@ async fn reconcile(
     let update = match validate(&name, &backup.spec) {
         _ if name == DEFAULT_BACKUP && !context.options.automated_backup => {
             delete_servers(context, cache).await?;
-            StatusUpdate::degraded(StatusReason::FeatureGateOff, gate_off_message())
+            StatusUpdate::degraded(
+                StatusReason::FeatureGateOff,
+                feature_gate_disabled_message(),
+            )
         }
         Ok(valid) => apply_objects(context, cache, backup, &valid).await?,
         Err(error) => StatusUpdate::degraded(StatusReason::Invalid, error.to_string()),
@@ -179,20 +182,25 @@ async fn apply_objects(
     let owner = backup.controller_owner_ref(&context.cluster.group);
     let applied = if name == DEFAULT_BACKUP {
         let annotations = backup.annotations();
-        let (placement, wanted) = (Placement::read(annotations), history(annotations));
-        let history = wanted.clone().unwrap_or_else(|_| current_history(cache));
+        let (placement, wanted) = (
+            BackupPlacement::from_annotations(annotations),
+            parse_tiered_retention(annotations),
+        );
+        let history = wanted
+            .clone()
+            .unwrap_or_else(|_| current_tiered_retention(cache));
         let has_sidecars = placement
             .as_ref()
-            .is_ok_and(|placement| placement.servers == Servers::Sidecar);
+            .is_ok_and(|placement| placement.servers == ServerDeployment::Sidecar);
         if has_sidecars {
             delete_servers(context, cache).await?;
         }
         if let Some(problem) = placement
             .err()
             .or(wanted.err())
-            .or(changes_without(annotations).err())
-            .or(defragment_between(annotations).err())
-            .or(source(annotations).err())
+            .or(excluded_key_prefixes(annotations).err())
+            .or(parse_defrag_window(annotations).err())
+            .or(parse_source_annotation(annotations).err())
         {
             // Keep the servers running with their current or default settings.
             if !has_sidecars {
@@ -210,7 +218,7 @@ async fn apply_objects(
         }
         apply_servers(context, cache, valid, history, owner.as_ref())
             .await
-            .map(|()| format!("DaemonSet {DAEMON_SET} is up to date"))
+            .map(|()| format!("DaemonSet {SERVER_DAEMON_SET} is up to date"))
     } else if let Some(problem) = &context.cluster.api_problems.etcd_backup {
         let message = format!("cannot run backups on this schedule: {problem}");
         return Ok(StatusUpdate::degraded(
@@ -241,7 +249,7 @@ async fn apply_objects(
         Ok(message) => Ok(StatusUpdate::ready(valid, message)),
         // A rejection, such as by an admission policy, lasts until an administrator intervenes.
         Err(kube::Error::Api(status)) if matches!(status.code, 400 | 422) => Ok(StatusUpdate {
-            again: Some(REFUSED_AGAIN),
+            again: Some(REJECTED_RETRY_DELAY),
             ..StatusUpdate::degraded(StatusReason::Refused, status.message)
         }),
         Err(error) => Err(error),
@@ -249,12 +257,14 @@ async fn apply_objects(
 }
 
 /// Returns the tiered retention that the backup servers are currently configured with.
-fn current_history(cache: &Cache) -> History {
+fn current_tiered_retention(cache: &Cache) -> TieredRetention {
     let sets = cache.daemon_sets.state();
-    let set = sets.iter().find(|set| set.name_any() == DAEMON_SET);
+    let set = sets.iter().find(|set| set.name_any() == SERVER_DAEMON_SET);
     let pod = set.and_then(|set| set.spec.as_ref()?.template.spec.as_ref());
     let args = pod.and_then(|pod| pod.containers.first()?.args.as_ref());
-    args.map_or(History::DEFAULT, |args| history_of_flags(args))
+    args.map_or(TieredRetention::DEFAULT, |args| {
+        tiered_retention_from_flags(args)
+    })
 }
 
 async fn delete_servers(context: &Context, cache: &Cache) -> Result<(), kube::Error> {
@@ -277,7 +287,7 @@ async fn apply_servers(
     context: &Context,
     cache: &Cache,
     valid: &ValidBackup,
-    history: History,
+    history: TieredRetention,
     owner: Option<&OwnerReference>,
 ) -> Result<(), kube::Error> {
     let set = |label| {
@@ -291,7 +301,7 @@ async fn apply_servers(
         )
     };
     context.apply(&set(None)).await?;
-    let labelled = layouts(cache);
+    let labelled = labeled_layouts(cache);
     let existing: Vec<_> = cache.daemon_sets.state();
     for layout in NodeLayout::all() {
         let name = daemon_set_name(Some(layout));
@@ -352,7 +362,7 @@ async fn write_status(
 ) -> Result<(), kube::Error> {
     let next_run = update.next_run.map(|next| next.to_string());
     let before = backup.status.as_ref();
-    let others = OtherFields {
+    let others = ExtraStatusFields {
         have_changed: before.and_then(|status| status.next_run.as_ref()) != next_run.as_ref(),
         values: [("nextRun".into(), next_run.into())].into_iter().collect(),
     };

@@ -5,20 +5,20 @@
 //! saves the settings in a ConfigMap, together with the uid of their CRD. When the CRD in use has
 //! another uid, the operator first recreates the missing `Backup`s there.
 
-use super::on_change::{self, Answer};
+use super::on_change::{self, CachedResult};
 use crate::cache::Cache;
 use crate::context::Context;
-use cluster_api::api_group::Group;
+use cluster_api::api_group::ApiGroup;
 use cluster_api::conditions::StatusReason;
 use cluster_api::resources::{Backup, DEFAULT_BACKUP};
-use cluster_api::settings::{FOLLOW_OPENSHIFT, Settings, follow_only, is_setting};
+use cluster_api::settings::{BackupSettings, FOLLOW_OPENSHIFT, follow_only, is_setting};
 use cluster_client::api_error_message;
 use cluster_client::api_group::read_group;
 use cluster_client::crd_schema::has_backup_fields;
 use cluster_client::error::ignore_not_found;
 use cluster_client::lenient;
 use cluster_client::lenient::Lenient;
-use cluster_client::names::{CONFIG_MAP, DEFAULT_BACKUP_CRD_KEY};
+use cluster_client::names::{DEFAULT_BACKUP_CRD_KEY, STATE_CONFIG_MAP};
 use futures::FutureExt;
 use k8s_openapi::api::apps::v1::{DaemonSet, StatefulSet};
 use k8s_openapi::api::batch::v1::CronJob;
@@ -42,10 +42,10 @@ const MAX_BYTES: usize = 1000 << 10;
 /// The ConfigMap is not watched. If it is deleted, it is recreated within this interval.
 const CHECK_INTERVAL: Duration = Duration::from_secs(600);
 
-type SettingsByName = BTreeMap<String, Settings>;
+type SettingsByName = BTreeMap<String, BackupSettings>;
 
 #[derive(PartialEq)]
-struct Saved {
+struct SavedSettings {
     crd_uid: String,
     /// Whether that CRD is in OpenShift's group.
     is_legacy: bool,
@@ -53,18 +53,18 @@ struct Saved {
 }
 
 /// The `Backup`s of one CRD.
-struct Listing {
+struct CrdBackups {
     crd: CustomResourceDefinition,
     backups: Vec<Backup>,
 }
 
 pub(crate) async fn run(context: Arc<Context>, cache: Arc<Cache>) {
-    let saved = Answer::default();
+    let saved = CachedResult::default();
     let act = || {
         let backups = cache.backups.state();
         let inputs: BTreeMap<_, _> = backups
             .iter()
-            .map(|backup| (backup.uid(), Settings::from_backup(backup)))
+            .map(|backup| (backup.uid(), BackupSettings::from_backup(backup)))
             .collect();
         let valid_for = |is_saved: &bool| CHECK_INTERVAL * u32::from(*is_saved);
         let saving = saved.get(inputs, valid_for, save(&context));
@@ -84,9 +84,9 @@ async fn save(context: &Context) -> Result<bool, kube::Error> {
         return restore(context).await.map(|()| false);
     }
     let earlier = before.as_ref().map(|saved| &saved.backups);
-    let backups = last_valid(&current.backups, earlier);
-    let is_legacy = context.cluster.group == Group::OpenShift;
-    let now = Saved {
+    let backups = effective_settings(&current.backups, earlier);
+    let is_legacy = context.cluster.group == ApiGroup::OpenShift;
+    let now = SavedSettings {
         crd_uid,
         is_legacy,
         backups,
@@ -117,16 +117,17 @@ pub(crate) async fn restore(context: &Context) -> Result<(), kube::Error> {
     // The originals are more recent, and earlier versions of the operator saved nothing.
     let originals = list(context, group.other()).await?;
     let originals = originals.filter(|other| other.crd.uid().as_ref() == Some(&saved.crd_uid));
-    let on_openshift = group == Group::Lifeboat && context.cluster.platform == Platform::OpenShift;
+    let on_openshift =
+        group == ApiGroup::Lifeboat && context.cluster.platform == Platform::OpenShift;
     // Unless an administrator migrated them, the objects in our group have had no effect so far and
     // must not override the active settings.
     let replace = on_openshift
         && match &originals {
-            Some(_) => read_group(&context.client).await? == Group::OpenShift,
+            Some(_) => read_group(&context.client).await? == ApiGroup::OpenShift,
             None => saved.is_legacy,
         };
     let backups = match &originals {
-        Some(originals) => last_valid(&originals.backups, Some(&saved.backups)),
+        Some(originals) => effective_settings(&originals.backups, Some(&saved.backups)),
         None => saved.backups,
     };
     for (name, settings) in &backups {
@@ -144,7 +145,7 @@ pub(crate) async fn restore(context: &Context) -> Result<(), kube::Error> {
                 current.backups.push(created);
             }
             // A rejected `Backup` must not hold up the others.
-            Err(error) if name != DEFAULT_BACKUP && is_refusal(&error) => {
+            Err(error) if name != DEFAULT_BACKUP && is_rejection(&error) => {
                 let (settings, problem) = (json!(settings), api_error_message(&error));
                 tracing::warn!("cannot recreate Backup/{name} with settings {settings}: {problem}");
                 context.state.count_error(NAME);
@@ -153,11 +154,11 @@ pub(crate) async fn restore(context: &Context) -> Result<(), kube::Error> {
         }
     }
     adopt_workloads(context, &current.backups).await?;
-    let backups = last_valid(&current.backups, Some(&backups));
-    let is_legacy = group == Group::OpenShift;
+    let backups = effective_settings(&current.backups, Some(&backups));
+    let is_legacy = group == ApiGroup::OpenShift;
     write(
         context,
-        &Saved {
+        &SavedSettings {
             crd_uid,
             is_legacy,
             backups,
@@ -171,7 +172,7 @@ pub(crate) async fn restore(context: &Context) -> Result<(), kube::Error> {
 async fn recreate(
     context: &Context,
     name: &str,
-    settings: &Settings,
+    settings: &BackupSettings,
     existing: Option<Backup>,
     followed: Option<String>,
 ) -> Result<Backup, kube::Error> {
@@ -232,7 +233,7 @@ async fn adopt_workloads(context: &Context, backups: &[Backup]) -> Result<(), ku
             let (name, params) = (workload.name_any(), PatchParams::default());
             match ignore_not_found(context.write(all.patch(&name, &params, &patch)).await) {
                 // The admission policy rejects workloads that are not ours.
-                Err(error) if is_refusal(&error) => {
+                Err(error) if is_rejection(&error) => {
                     let problem = api_error_message(&error);
                     tracing::warn!(
                         "cannot change the owner of {} {name}: {problem}",
@@ -246,14 +247,14 @@ async fn adopt_workloads(context: &Context, backups: &[Backup]) -> Result<(), ku
     Ok(())
 }
 
-fn is_refusal(error: &kube::Error) -> bool {
+fn is_rejection(error: &kube::Error) -> bool {
     matches!(error, kube::Error::Api(status) if matches!(status.code, 400 | 403 | 422))
 }
 
 /// Returns the settings in effect. An invalid `Backup` keeps its `earlier` settings.
-fn last_valid(backups: &[Backup], earlier: Option<&SettingsByName>) -> SettingsByName {
+fn effective_settings(backups: &[Backup], earlier: Option<&SettingsByName>) -> SettingsByName {
     let in_effect = |backup: &Backup| {
-        let (name, settings) = (backup.name_any(), Settings::from_backup(backup));
+        let (name, settings) = (backup.name_any(), BackupSettings::from_backup(backup));
         let earlier = earlier.and_then(|earlier| earlier.get(&name));
         let earlier = earlier.filter(|_| !settings.is_valid(&name));
         (name, earlier.cloned().unwrap_or(settings))
@@ -263,7 +264,7 @@ fn last_valid(backups: &[Backup], earlier: Option<&SettingsByName>) -> SettingsB
 
 /// Lists the `Backup`s of a group, or returns `None` if its CRD is missing, incompatible or being
 /// deleted.
-async fn list(context: &Context, group: Group) -> Result<Option<Listing>, kube::Error> {
+async fn list(context: &Context, group: ApiGroup) -> Result<Option<CrdBackups>, kube::Error> {
     let crds: Api<CustomResourceDefinition> = Api::all(context.client.clone());
     let name = group.crd_name::<Backup>();
     let Some(crd) = crds.get_opt(&name).await?.filter(has_backup_fields) else {
@@ -282,12 +283,15 @@ async fn list(context: &Context, group: Group) -> Result<Option<Listing>, kube::
             && after.metadata.generation == crd.metadata.generation
             && after.metadata.deletion_timestamp.is_none()
     });
-    Ok(is_intact.then_some(Listing { crd, backups }))
+    Ok(is_intact.then_some(CrdBackups { crd, backups }))
 }
 
-async fn read(context: &Context) -> Result<Option<Saved>, kube::Error> {
+async fn read(context: &Context) -> Result<Option<SavedSettings>, kube::Error> {
     let maps: Api<ConfigMap> = Api::namespaced(context.client.clone(), &context.cluster.namespace);
-    let data = maps.get_opt(CONFIG_MAP).await?.and_then(|map| map.data);
+    let data = maps
+        .get_opt(STATE_CONFIG_MAP)
+        .await?
+        .and_then(|map| map.data);
     let data = data.unwrap_or_default();
     let Some(crd_uid) = data.get(CRD_KEY).or(data.get(DEFAULT_BACKUP_CRD_KEY)) else {
         return Ok(None);
@@ -295,23 +299,25 @@ async fn read(context: &Context) -> Result<Option<Saved>, kube::Error> {
     let backups = data.get(BACKUPS_KEY).and_then(|text| {
         serde_json::from_str(text)
             .inspect_err(|error| {
-                tracing::warn!("ignoring key {BACKUPS_KEY} in ConfigMap {CONFIG_MAP}: {error}");
+                tracing::warn!(
+                    "ignoring key {BACKUPS_KEY} in ConfigMap {STATE_CONFIG_MAP}: {error}"
+                );
             })
             .ok()
     });
-    Ok(Some(Saved {
+    Ok(Some(SavedSettings {
         crd_uid: crd_uid.clone(),
         is_legacy: data.get(LEGACY_KEY).is_some_and(|value| value == "true"),
         backups: backups.unwrap_or_default(),
     }))
 }
 
-async fn write(context: &Context, saved: &Saved) -> Result<(), kube::Error> {
+async fn write(context: &Context, saved: &SavedSettings) -> Result<(), kube::Error> {
     let (text, omitted) = encode(&saved.backups);
     if omitted > 0 {
         tracing::warn!(
             "cannot save the settings for {omitted} of the Backup resources: ConfigMap \
-             {CONFIG_MAP} is full. If the Backup CRD is deleted, the operator will not be able \
+             {STATE_CONFIG_MAP} is full. If the Backup CRD is deleted, the operator will not be able \
              to recreate those resources"
         );
     }
@@ -319,7 +325,7 @@ async fn write(context: &Context, saved: &Saved) -> Result<(), kube::Error> {
     let patch = Patch::Apply(json!({
         "apiVersion": "v1",
         "kind": "ConfigMap",
-        "metadata": {"name": CONFIG_MAP},
+        "metadata": {"name": STATE_CONFIG_MAP},
         "data": {
             CRD_KEY: saved.crd_uid,
             LEGACY_KEY: saved.is_legacy.to_string(),
@@ -327,7 +333,7 @@ async fn write(context: &Context, saved: &Saved) -> Result<(), kube::Error> {
         },
     }));
     let params = PatchParams::apply(MANAGER).force();
-    let written = context.write(maps.patch(CONFIG_MAP, &params, &patch));
+    let written = context.write(maps.patch(STATE_CONFIG_MAP, &params, &patch));
     written.await.map(drop)
 }
 
@@ -357,24 +363,24 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_edit_does_not_replace_the_settings_in_effect() {
+    fn invalid_edit_keeps_effective_settings() {
         let daily = |number: &str| json!({"lifeboat.etcd.io/keep-daily": number, "other": "a"});
-        let saved = last_valid(&[backup("default", "@hourly", daily("30"))], None);
+        let saved = effective_settings(&[backup("default", "@hourly", daily("30"))], None);
         assert_eq!(saved["default"].annotations.len(), 1);
         for (schedule, number) in [("never", "30"), ("@hourly", "many")] {
             let edited = [backup("default", schedule, daily(number))];
-            assert_eq!(last_valid(&edited, Some(&saved)), saved);
+            assert_eq!(effective_settings(&edited, Some(&saved)), saved);
         }
         let edited = [backup("default", "@daily", daily("30"))];
-        assert_ne!(last_valid(&edited, Some(&saved)), saved);
-        assert!(last_valid(&[], Some(&saved)).is_empty());
+        assert_ne!(effective_settings(&edited, Some(&saved)), saved);
+        assert!(effective_settings(&[], Some(&saved)).is_empty());
     }
 
     #[test]
-    fn the_default_is_saved_however_large_the_other_backups_are() {
+    fn default_backup_is_saved_when_config_map_is_full() {
         let large = json!({"lifeboat.etcd.io/a": "a".repeat(250 << 10)});
         let all = ["a", "b", "c", "d", "default"].map(|name| backup(name, "", large.clone()));
-        let (text, omitted) = encode(&last_valid(&all, None));
+        let (text, omitted) = encode(&effective_settings(&all, None));
         let saved: SettingsByName = serde_json::from_str(&text).unwrap();
         assert!(text.len() <= MAX_BYTES && saved.contains_key("default"));
         assert_eq!((saved.len(), omitted), (3, 2));

@@ -14,11 +14,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// A pod that has not reported for this long is considered failed.
-const REPORTS_WITHIN: SignedDuration = SignedDuration::from_mins(5);
-const NODES_NAMED: usize = 5;
+const REPORT_TIMEOUT: SignedDuration = SignedDuration::from_mins(5);
+const MAX_NODES_IN_MESSAGE: usize = 5;
 
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum NodeState {
+pub(crate) enum VolumeHealth {
     Works,
     /// The pod has not reported yet, but is still within the timeout.
     Waits,
@@ -27,13 +27,13 @@ pub(crate) enum NodeState {
 
 /// Evaluates a node's volume. `reported` is its status and when that was written, by the API
 /// server's clock. `since` is the creation time of its StatefulSet.
-pub(crate) fn node_state(
+pub(crate) fn volume_health(
     node: &str,
     reported: Option<(&VolumeStatus, Timestamp)>,
     pods: &[Arc<Pod>],
     since: Option<Timestamp>,
     now: Timestamp,
-) -> NodeState {
+) -> VolumeHealth {
     let pod_name = format!("{}-0", volume_set_name(node));
     let of_node = |pod: &&Arc<Pod>| {
         pod.labels().get("app").is_some_and(|app| app == VOLUME_APP) && pod.name_any() == pod_name
@@ -42,33 +42,33 @@ pub(crate) fn node_state(
         && let Some(problem) = pod_problem(pod)
     {
         // The pod cannot be scheduled until its new volume has been provisioned.
-        let is_new = now.duration_since(creation_time(&pod.metadata)) <= REPORTS_WITHIN;
+        let is_new = now.duration_since(creation_time(&pod.metadata)) <= REPORT_TIMEOUT;
         return match is_unscheduled(pod) && is_new {
-            true => NodeState::Waits,
-            false => NodeState::Failed(problem),
+            true => VolumeHealth::Waits,
+            false => VolumeHealth::Failed(problem),
         };
     }
     // Ignore reports from a previous StatefulSet's pod.
     let reported = reported.filter(|(_, at)| since.is_none_or(|since| *at >= since));
     if let Some(problem) = reported.and_then(|(status, _)| status.problem.clone()) {
-        return NodeState::Failed(problem);
+        return VolumeHealth::Failed(problem);
     }
-    let is_late = |at: Timestamp| now.duration_since(at) > REPORTS_WITHIN;
+    let is_late = |at: Timestamp| now.duration_since(at) > REPORT_TIMEOUT;
     match (reported, since) {
-        (Some((_, at)), _) if is_late(at) => NodeState::Failed(format!(
+        (Some((_, at)), _) if is_late(at) => VolumeHealth::Failed(format!(
             "pod {pod_name} has not reported its status since {at:.0}"
         )),
-        (Some(_), _) => NodeState::Works,
-        (None, Some(since)) if is_late(since) => NodeState::Failed(format!(
+        (Some(_), _) => VolumeHealth::Works,
+        (None, Some(since)) if is_late(since) => VolumeHealth::Failed(format!(
             "pod {pod_name} has never reported its status; check the pod and \
              PersistentVolumeClaim {}",
             volume_claim_name(node)
         )),
-        (None, _) => NodeState::Waits,
+        (None, _) => VolumeHealth::Waits,
     }
 }
 
-pub(crate) fn sum_up(
+pub(crate) fn summarize_volumes(
     nodes: usize,
     waiting: &[String],
     problems: &BTreeMap<String, String>,
@@ -86,11 +86,14 @@ pub(crate) fn sum_up(
     }
     let mut named: Vec<_> = problems
         .iter()
-        .take(NODES_NAMED)
+        .take(MAX_NODES_IN_MESSAGE)
         .map(|(node, problem)| format!("{node}: {problem}"))
         .collect();
-    if problems.len() > NODES_NAMED {
-        named.push(format!("and {} more", problems.len() - NODES_NAMED));
+    if problems.len() > MAX_NODES_IN_MESSAGE {
+        named.push(format!(
+            "and {} more",
+            problems.len() - MAX_NODES_IN_MESSAGE
+        ));
     }
     let message = format!(
         "some backup volumes are unhealthy, so recent backups may exist only on local disk. {}",
@@ -105,7 +108,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_pod_without_a_node_is_waited_for_at_first_and_reported_after_a_while() {
+    fn unscheduled_pod_fails_after_timeout() {
         let now: Timestamp = "2026-11-27T12:00:00Z".parse().unwrap();
         let state = |minutes: i64, bound_to: Option<&str>| {
             let since = now - SignedDuration::from_mins(minutes);
@@ -122,39 +125,40 @@ mod tests {
                 },
             }))
             .unwrap();
-            node_state("a", None, &[Arc::new(pod)], Some(since), now)
+            volume_health("a", None, &[Arc::new(pod)], Some(since), now)
         };
-        assert_eq!(state(1, None), NodeState::Waits);
+        assert_eq!(state(1, None), VolumeHealth::Waits);
         let late =
-            NodeState::Failed("pod etcd-backup-volume-a-0 cannot be scheduled: unbound".into());
+            VolumeHealth::Failed("pod etcd-backup-volume-a-0 cannot be scheduled: unbound".into());
         assert_eq!(state(6, None), late);
-        let evicted = NodeState::Failed("pod etcd-backup-volume-a-0 failed: Evicted: full".into());
+        let evicted =
+            VolumeHealth::Failed("pod etcd-backup-volume-a-0 failed: Evicted: full".into());
         assert_eq!(state(1, Some("a")), evicted);
     }
 
     #[test]
-    fn a_volume_that_never_comes_is_reported_after_a_while_and_not_taken_for_one_that_works() {
+    fn volume_without_recent_report_fails_after_timeout() {
         let now: Timestamp = "2026-11-27T12:00:00Z".parse().unwrap();
         let ago = |minutes: i64| Some(now - SignedDuration::from_mins(minutes));
         let well = VolumeStatus::default();
         let state = |reported: Option<Timestamp>, since| {
-            node_state("a", reported.map(|at| (&well, at)), &[], since, now)
+            volume_health("a", reported.map(|at| (&well, at)), &[], since, now)
         };
-        assert_eq!(state(None, ago(1)), NodeState::Waits);
-        assert_eq!(state(ago(1), ago(60)), NodeState::Works);
+        assert_eq!(state(None, ago(1)), VolumeHealth::Waits);
+        assert_eq!(state(ago(1), ago(60)), VolumeHealth::Works);
         // The report predates the StatefulSet.
-        assert_eq!(state(ago(3), ago(2)), NodeState::Waits);
+        assert_eq!(state(ago(3), ago(2)), VolumeHealth::Waits);
         for (reported, since) in [(None, ago(6)), (ago(6), ago(60))] {
             let found = state(reported, since);
-            assert!(matches!(found, NodeState::Failed(_)), "{found:?}");
+            assert!(matches!(found, VolumeHealth::Failed(_)), "{found:?}");
         }
         let failed = VolumeStatus {
             problem: Some("full".into()),
             ..VolumeStatus::default()
         };
-        let found = node_state("a", ago(1).map(|at| (&failed, at)), &[], ago(60), now);
-        assert_eq!(found, NodeState::Failed("full".into()));
-        let (is_bad, _, message) = sum_up(2, &["a".into()], &BTreeMap::new());
+        let found = volume_health("a", ago(1).map(|at| (&failed, at)), &[], ago(60), now);
+        assert_eq!(found, VolumeHealth::Failed("full".into()));
+        let (is_bad, _, message) = summarize_volumes(2, &["a".into()], &BTreeMap::new());
         assert!(
             !is_bad && message == "waiting for backup volumes on a",
             "{message}"

@@ -4,24 +4,25 @@
 //! Volumes are never deleted. A StatefulSet is deleted when its node is removed or volumes are
 //! disabled, but its PersistentVolumeClaim remains until an administrator deletes it.
 
-use super::on_change::{self, Answer};
-use super::volume_state::{NodeState, node_state, sum_up};
+use super::on_change::{self, CachedResult};
+use super::volume_state::{VolumeHealth, summarize_volumes, volume_health};
 use crate::cache::Cache;
-use crate::context::{Context, OtherFields};
-use crate::objects::volume_set::{VolumeClass, volume_claim_name, volume_set};
+use crate::context::{Context, ExtraStatusFields};
+use crate::objects::volume_set::{VolumeClaimSettings, volume_claim_name, volume_stateful_set};
 use crate::options::VOLUMES as NAME;
 use cluster_api::annotations::placement::{
-    DEFAULT_VOLUME_SIZE, Placement, Storage, Surroundings, Volumes, volumes,
+    BackupPlacement, ClusterEnvironment, DEFAULT_VOLUME_SIZE, StorageMode, VolumeDecision,
+    decide_volumes,
 };
 use cluster_api::conditions::{ConditionType, StatusReason};
-use cluster_api::freshness::shortened;
+use cluster_api::freshness::truncate_message;
 use cluster_api::resources::{Backup, DEFAULT_BACKUP};
 use cluster_api::validation::validate;
-use cluster_client::cluster_info::infrastructure;
+use cluster_client::cluster_info::read_infrastructure;
 use cluster_client::error::ignore_not_found;
 use cluster_client::names::VOLUME_MANAGER;
 use cluster_client::names::volume_set_name;
-use cluster_client::node_backups::{creation_time, written_by};
+use cluster_client::node_backups::{creation_time, last_write_time};
 use cluster_client::status::conditions::ConditionUpdate;
 use futures::FutureExt;
 use jiff::Timestamp;
@@ -30,8 +31,8 @@ use k8s_openapi::api::storage::v1::{CSIDriver, StorageClass};
 use kube::api::{Api, DeleteParams, ListParams};
 use kube::runtime::reflector::ObjectRef;
 use kube::{Resource, ResourceExt};
-use policy::metadata::is_origin;
-use policy::retention::rules::Policy;
+use policy::metadata::is_valid_origin;
+use policy::retention::rules::RetentionLimit;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,21 +40,21 @@ use text::shell::ShellCommand;
 
 const MANAGER: &str = "etcd-lifeboat-operator-volumes";
 const CONDITION: ConditionType = ConditionType::VolumesDegraded;
-const DEFAULT_CLASS: &str = "storageclass.kubernetes.io/is-default-class";
+const DEFAULT_CLASS_ANNOTATION: &str = "storageclass.kubernetes.io/is-default-class";
 /// StorageClasses, CSI drivers and the infrastructure are polled at this interval, or more often
 /// while one is missing.
-const LOOK_AGAIN: Duration = Duration::from_secs(60);
-const MISSING_LOOK_AGAIN: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(60);
+const MISSING_POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(crate) async fn run(context: Arc<Context>, cache: Arc<Cache>) {
-    let provided = Answer::default();
+    let provided = CachedResult::default();
     let act = || reconcile(&context, &cache, &provided).boxed();
     on_change::run(&context, &cache, NAME, act).await;
 }
 
 /// The watched state that determines which volumes are provisioned.
 #[derive(Debug, PartialEq)]
-struct Inputs {
+struct ProvisionInputs {
     uid: Option<String>,
     generation: Option<i64>,
     annotations: BTreeMap<String, String>,
@@ -63,7 +64,7 @@ struct Inputs {
 }
 
 #[derive(Debug, Clone)]
-enum Provided {
+enum ProvisionOutcome {
     /// Every node has a StatefulSet. `note` describes a change that could not be applied.
     Volumes { note: Option<String> },
     /// Volumes are disabled for this reason.
@@ -72,11 +73,11 @@ enum Provided {
     Impossible(String),
 }
 
-impl Provided {
-    fn counts_for(&self) -> Duration {
+impl ProvisionOutcome {
+    fn cache_ttl(&self) -> Duration {
         match self {
-            Provided::Impossible(_) => MISSING_LOOK_AGAIN,
-            Provided::Volumes { .. } | Provided::NotWanted(_) => LOOK_AGAIN,
+            ProvisionOutcome::Impossible(_) => MISSING_POLL_INTERVAL,
+            ProvisionOutcome::Volumes { .. } | ProvisionOutcome::NotWanted(_) => POLL_INTERVAL,
         }
     }
 }
@@ -84,7 +85,7 @@ impl Provided {
 async fn reconcile(
     context: &Context,
     cache: &Cache,
-    provided: &Answer<Inputs, Provided>,
+    provided: &CachedResult<ProvisionInputs, ProvisionOutcome>,
 ) -> Result<(), kube::Error> {
     let backup = cache.backups.get(&ObjectRef::<Backup>::new(DEFAULT_BACKUP));
     let Some(backup) = backup.filter(|_| context.options.automated_backup) else {
@@ -92,7 +93,7 @@ async fn reconcile(
         return delete_sets(context, cache, &BTreeSet::new()).await;
     };
     // `periodic_backup` reports invalid annotations. Leave the volumes unchanged.
-    let Ok(placement) = Placement::read(backup.annotations()) else {
+    let Ok(placement) = BackupPlacement::from_annotations(backup.annotations()) else {
         return Ok(());
     };
     let Ok(valid) = validate(DEFAULT_BACKUP, &backup.spec) else {
@@ -102,26 +103,26 @@ async fn reconcile(
     let nodes: BTreeSet<_> = nodes.iter().map(|node| node.name_any()).collect();
     let sets = cache.volume_sets.state();
     let of_set = |set: &Arc<StatefulSet>| (set.name_any(), set.metadata.generation);
-    let inputs = Inputs {
+    let inputs = ProvisionInputs {
         uid: backup.uid(),
         generation: backup.metadata.generation,
         annotations: backup.annotations().clone(),
         nodes: nodes.clone(),
         sets: sets.iter().map(of_set).collect(),
     };
-    let providing = provide(context, cache, &backup, &placement, valid.policy, &nodes);
-    let provided = provided.get(inputs, Provided::counts_for, providing);
+    let providing = provision_volumes(context, cache, &backup, &placement, valid.policy, &nodes);
+    let provided = provided.get(inputs, ProvisionOutcome::cache_ttl, providing);
     let (is_bad, reason, message) = match provided.await? {
-        Provided::Impossible(problem) => {
+        ProvisionOutcome::Impossible(problem) => {
             let none = nodes.iter().map(|node| (node.clone(), false)).collect();
             context.state.update(|state| state.volumes = none);
             (true, StatusReason::Invalid, problem)
         }
-        Provided::NotWanted(why) => {
+        ProvisionOutcome::NotWanted(why) => {
             context.state.update(|state| state.volumes.clear());
             (false, StatusReason::AsExpected, why)
         }
-        Provided::Volumes { note } => judge(context, cache, &nodes, note),
+        ProvisionOutcome::Volumes { note } => evaluate_volumes(context, cache, &nodes, note),
     };
     let update = ConditionUpdate {
         type_: CONDITION,
@@ -129,43 +130,43 @@ async fn reconcile(
         reason,
         message,
     };
-    let others = OtherFields::default();
+    let others = ExtraStatusFields::default();
     context
         .write_condition(&backup, MANAGER, &update, others)
         .await
 }
 
 /// Applies a StatefulSet for each node, if volumes are enabled and available.
-async fn provide(
+async fn provision_volumes(
     context: &Context,
     cache: &Cache,
     backup: &Backup,
-    placement: &Placement,
-    policy: Policy,
+    placement: &BackupPlacement,
+    policy: RetentionLimit,
     nodes: &BTreeSet<String>,
-) -> Result<Provided, kube::Error> {
+) -> Result<ProvisionOutcome, kube::Error> {
     let wish = placement.storage.unwrap_or(context.options.storage);
     // Local storage needs no API requests.
     let around = match wish {
-        Storage::Auto | Storage::HostPath => Surroundings::default(),
-        Storage::AutoPvc | Storage::Pvc => surroundings(context).await?,
+        StorageMode::Auto | StorageMode::HostPath => ClusterEnvironment::default(),
+        StorageMode::AutoPvc | StorageMode::Pvc => read_storage_environment(context).await?,
     };
-    let class = match volumes(wish, placement.storage_class.as_deref(), &around) {
-        Err(problem) => return Ok(Provided::Impossible(problem.to_string())),
-        Ok(Volumes::None(why)) => {
+    let class = match decide_volumes(wish, placement.storage_class.as_deref(), &around) {
+        Err(problem) => return Ok(ProvisionOutcome::Impossible(problem.to_string())),
+        Ok(VolumeDecision::None(why)) => {
             delete_sets(context, cache, &BTreeSet::new()).await?;
-            return Ok(Provided::NotWanted(why));
+            return Ok(ProvisionOutcome::NotWanted(why));
         }
-        Ok(Volumes::Class(class)) => class,
+        Ok(VolumeDecision::Class(class)) => class,
     };
     let classes: Api<StorageClass> = Api::all(context.client.clone());
     let Some(found) = classes.get_opt(&class).await? else {
-        return Ok(Provided::Impossible(format!(
+        return Ok(ProvisionOutcome::Impossible(format!(
             "StorageClass {class:?} not found; create it, or choose one from `kubectl get \
              storageclasses`"
         )));
     };
-    let volume = VolumeClass {
+    let volume = VolumeClaimSettings {
         for_one_pod: is_csi(context, &found.provisioner).await?,
         size: placement
             .volume_size
@@ -177,7 +178,7 @@ async fn provide(
     let sets = cache.volume_sets.state();
     let mut note = None;
     for node in nodes {
-        let mut set = volume_set(
+        let mut set = volume_stateful_set(
             &context.options,
             &context.cluster.namespace,
             node,
@@ -212,11 +213,11 @@ async fn provide(
         }
     }
     delete_sets(context, cache, nodes).await?;
-    Ok(Provided::Volumes { note })
+    Ok(ProvisionOutcome::Volumes { note })
 }
 
 /// Evaluates every node's volume from the cache.
-fn judge(
+fn evaluate_volumes(
     context: &Context,
     cache: &Cache,
     nodes: &BTreeSet<String>,
@@ -235,12 +236,12 @@ fn judge(
             .iter()
             .find(|set| set.name_any() == volume_set_name(node));
         let since = set.map(|set| creation_time(&set.metadata));
-        let reported_at = report.and_then(|report| written_by(report, VOLUME_MANAGER));
-        match node_state(node, status.zip(reported_at), &pods, since, now) {
-            NodeState::Works => {}
-            NodeState::Waits => waiting.push(node.clone()),
-            NodeState::Failed(problem) => {
-                problems.insert(node.clone(), shortened(&problem));
+        let reported_at = report.and_then(|report| last_write_time(report, VOLUME_MANAGER));
+        match volume_health(node, status.zip(reported_at), &pods, since, now) {
+            VolumeHealth::Works => {}
+            VolumeHealth::Waits => waiting.push(node.clone()),
+            VolumeHealth::Failed(problem) => {
+                problems.insert(node.clone(), truncate_message(&problem));
             }
         }
     }
@@ -249,27 +250,27 @@ fn judge(
     context.state.update(|state| state.volumes = copied);
     match (problems.is_empty(), note) {
         (true, Some(note)) => (true, StatusReason::VolumeProblem, note),
-        _ => sum_up(nodes.len(), &waiting, &problems),
+        _ => summarize_volumes(nodes.len(), &waiting, &problems),
     }
 }
 
 /// Returns whether a provisioner is a CSI driver. Other provisioners, such as
 /// `kubernetes.io/no-provisioner`, have names that are invalid for a driver.
 async fn is_csi(context: &Context, provisioner: &str) -> Result<bool, kube::Error> {
-    if !is_origin(provisioner) {
+    if !is_valid_origin(provisioner) {
         return Ok(false);
     }
     let drivers: Api<CSIDriver> = Api::all(context.client.clone());
     Ok(drivers.get_opt(provisioner).await?.is_some())
 }
 
-async fn surroundings(context: &Context) -> Result<Surroundings, kube::Error> {
+async fn read_storage_environment(context: &Context) -> Result<ClusterEnvironment, kube::Error> {
     let classes: Api<StorageClass> = Api::all(context.client.clone());
     let classes = classes.list(&ListParams::default()).await?;
     let default_class = classes
         .iter()
         .filter(|class| {
-            let annotation = class.annotations().get(DEFAULT_CLASS);
+            let annotation = class.annotations().get(DEFAULT_CLASS_ANNOTATION);
             annotation.is_some_and(|value| value == "true")
         })
         // If there are several defaults, Kubernetes uses the newest.
@@ -281,8 +282,8 @@ async fn surroundings(context: &Context) -> Result<Surroundings, kube::Error> {
                 .map(|time| time.0)
         })
         .map(ResourceExt::name_any);
-    let (infrastructure, single_node) = infrastructure(&context.client).await?;
-    Ok(Surroundings {
+    let (infrastructure, single_node) = read_infrastructure(&context.client).await?;
+    Ok(ClusterEnvironment {
         infrastructure,
         single_node,
         default_class,
@@ -317,15 +318,15 @@ async fn delete_sets(
 mod tests {
     use super::*;
     use crate::fake_api_server::FakeApiServer;
-    use crate::options::{Controllers, Options};
-    use cluster_api::api_group::Group;
+    use crate::options::{ControllerSet, OperatorOptions};
+    use cluster_api::api_group::ApiGroup;
     use cluster_client::cluster_info::ClusterInfo;
     use cluster_client::lease::Lease;
     use platform::Platform;
     use serde_json::{Value, json};
     use tokio::task::JoinSet;
 
-    fn answer(path: &str) -> Option<Value> {
+    fn fake_response(path: &str) -> Option<Value> {
         let list = |items: Value| json!({"metadata": {"resourceVersion": "1"}, "items": items});
         let role = json!({"node-role.kubernetes.io/control-plane": ""});
         let annotations = json!({"lifeboat.etcd.io/storage-class": "local"});
@@ -349,17 +350,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn changes_that_do_not_concern_the_volumes_cause_no_requests_for_them() {
-        let server = FakeApiServer::new(answer);
+    async fn unrelated_changes_cause_no_volume_requests() {
+        let server = FakeApiServer::new(fake_response);
         let client = server.client();
-        let options = Options {
+        let options = OperatorOptions {
             image: "image:1".into(),
             automated_backup: true,
             identity: "a".into(),
-            controllers: Controllers::all(),
+            controllers: ControllerSet::all(),
             layout: None,
             node_directories: Vec::new(),
-            storage: Storage::Pvc,
+            storage: StorageMode::Pvc,
             secure_metrics: false,
             volume_flags: Vec::new(),
             server_flags: Vec::new(),
@@ -371,8 +372,8 @@ mod tests {
             etcd_has_a_user: false,
             namespace: "etcd-lifeboat".into(),
             external: false,
-            api_problems: cluster_client::crd_schema::ApiProblems::default(),
-            group: Group::Lifeboat,
+            api_problems: cluster_client::crd_schema::CrdProblems::default(),
+            group: ApiGroup::Lifeboat,
         };
         let (namespace, group) = (cluster.namespace.clone(), cluster.group);
         let lease = Lease::acquire(&client, &namespace, "a", group).await;
@@ -381,11 +382,11 @@ mod tests {
         let cache = Cache::start(&client, &namespace, group, &state, &mut watches);
         let context = Context::new(client, options, cluster, Arc::new(lease), state);
         cache.ready().await;
-        let provided = Answer::default();
+        let provided = CachedResult::default();
         for _ in 0..50 {
             reconcile(&context, &cache, &provided).await.unwrap();
         }
-        let asked = server.asked();
+        let asked = server.requests();
         let of_volumes = |request: &&String| {
             request.contains("/storage.k8s.io/") || request.starts_with("PATCH /apis/apps/")
         };

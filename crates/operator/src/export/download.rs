@@ -14,7 +14,7 @@ use cluster_client::pods::servers;
 use disk::progress::SharedMonitor;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Status;
 use kube::Client;
-use repository::transfer::{Arrived, TransferError, take};
+use repository::transfer::{IncomingBackup, TransferError, receive_backup};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::pin::pin;
@@ -24,10 +24,10 @@ use text::escape::one_line;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 /// The export fails if a node sends nothing for this long.
-const STALLED_AFTER: Duration = Duration::from_secs(60);
-const CHUNKS_WAITING: usize = 8;
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+const MAX_QUEUED_CHUNKS: usize = 8;
 /// How long to wait for the sender's error message after receiving has failed.
-const COMPLAINT_WITHIN: Duration = Duration::from_secs(2);
+const SENDER_ERROR_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub struct ExportOptions<'o> {
     pub backup: &'o BackupOnNode,
@@ -40,20 +40,20 @@ pub struct ExportOptions<'o> {
 }
 
 /// The entry of a backup in the node's `NodeBackup`. The received backup must match it.
-struct Expected {
+struct ExpectedBackup {
     name: String,
     sequence: i64,
     revision: i64,
     sha256: String,
 }
 
-impl Expected {
+impl ExpectedBackup {
     /// Reads the entry of `name`, or of the newest backup.
     async fn read(
         client: &Client,
         backup: &BackupOnNode,
         on_volume: bool,
-    ) -> Result<Expected, ExportError> {
+    ) -> Result<ExpectedBackup, ExportError> {
         let (node, name) = (&backup.node, backup.name.as_deref());
         let asking = servers::node_backup(client, node);
         let found = tokio::time::timeout(ANSWER_WITHIN, asking)
@@ -92,7 +92,7 @@ impl Expected {
                 backup: entry.name.clone(),
             });
         };
-        Ok(Expected {
+        Ok(ExpectedBackup {
             name: entry.name.clone(),
             sequence: entry.sequence,
             revision: entry.revision,
@@ -100,7 +100,7 @@ impl Expected {
         })
     }
 
-    fn check(&self, arrived: &Arrived, node: &str) -> Result<(), ExportError> {
+    fn check(&self, arrived: &IncomingBackup, node: &str) -> Result<(), ExportError> {
         let record = &arrived.record;
         let snapshot = format!("snapshot_{}.db", arrived.name());
         let sha256 = record.sha256.get(&snapshot).map_or("", String::as_str);
@@ -142,18 +142,18 @@ pub async fn download(
     monitor: &SharedMonitor,
     notify: &dyn Fn(ExportEvent<'_>),
     stop: impl Future<Output = ()>,
-) -> Result<Arrived, ExportError> {
+) -> Result<IncomingBackup, ExportError> {
     let mut stop = pin!(stop);
     let (expected, volume) = tokio::select! {
         prepared = prepare(client, options, notify) => prepared?,
         () = &mut stop => return Err(ExportError::Interrupted),
     };
     let fetched = tokio::select! {
-        fetched = fetch_from(client, options, volume.as_ref(), expected.as_ref(), monitor, notify) => fetched,
+        fetched = fetch_with_retry(client, options, volume.as_ref(), expected.as_ref(), monitor, notify) => fetched,
         () = stop => Err(ExportError::Interrupted),
     };
     if let Some(volume) = volume {
-        volume.end().await;
+        volume.clean_up().await;
     }
     let arrived = fetched?;
     if let Some(expected) = expected {
@@ -167,7 +167,7 @@ async fn prepare(
     client: &Client,
     options: &ExportOptions<'_>,
     notify: &dyn Fn(ExportEvent<'_>),
-) -> Result<(Option<Expected>, Option<VolumePod>), ExportError> {
+) -> Result<(Option<ExpectedBackup>, Option<VolumePod>), ExportError> {
     let backup = options.backup;
     if !options.from_volume {
         // Report a missing backup server before any other problem.
@@ -182,36 +182,36 @@ async fn prepare(
     let expected = if options.unlisted {
         Ok(None)
     } else {
-        Expected::read(client, backup, options.from_volume)
+        ExpectedBackup::read(client, backup, options.from_volume)
             .await
             .map(Some)
     };
     match (expected, volume) {
         (Ok(expected), volume) => Ok((expected, volume)),
         (Err(problem), Some(volume)) => {
-            volume.end().await;
+            volume.clean_up().await;
             Err(problem)
         }
         (Err(problem), None) => Err(problem),
     }
 }
 
-async fn fetch_from(
+async fn fetch_with_retry(
     client: &Client,
     options: &ExportOptions<'_>,
     volume: Option<&VolumePod>,
-    expected: Option<&Expected>,
+    expected: Option<&ExpectedBackup>,
     monitor: &SharedMonitor,
     notify: &dyn Fn(ExportEvent<'_>),
-) -> Result<Arrived, ExportError> {
+) -> Result<IncomingBackup, ExportError> {
     if let Some(volume) = volume {
-        volume.wait_until_it_runs().await?;
+        volume.wait_until_running().await?;
     }
     let name = expected
         .map(|expected| expected.name.as_str())
         .or(options.backup.name.as_deref());
     match fetch_once(client, options, volume, name, monitor).await {
-        Err(error) if is_cut(&error) => {
+        Err(error) if is_connection_lost(&error) => {
             notify(ExportEvent::Retrying(&error));
             fetch_once(client, options, volume, name, monitor).await
         }
@@ -219,7 +219,7 @@ async fn fetch_from(
     }
 }
 
-fn is_cut(error: &ExportError) -> bool {
+fn is_connection_lost(error: &ExportError) -> bool {
     matches!(
         error,
         ExportError::Transfer(TransferError::Cut(_)) | ExportError::ConnectionLost(_)
@@ -232,7 +232,7 @@ async fn fetch_once(
     volume: Option<&VolumePod>,
     name: Option<&str>,
     monitor: &SharedMonitor,
-) -> Result<Arrived, ExportError> {
+) -> Result<IncomingBackup, ExportError> {
     let backup = options.backup;
     let node = &backup.node;
     let mut command = vec!["send-backup"];
@@ -250,11 +250,11 @@ async fn fetch_once(
         let within = if arrived.is_ok() {
             ANSWER_WITHIN
         } else {
-            COMPLAINT_WITHIN
+            SENDER_ERROR_TIMEOUT
         };
         status = tokio::time::timeout(within, ending).await.ok().flatten();
     }
-    let complaint = exec::complaint(&mut sender, status, COMPLAINT_WITHIN).await;
+    let complaint = exec::complaint(&mut sender, status, SENDER_ERROR_TIMEOUT).await;
     match complaint {
         Some(message) => Err(ExportError::Command {
             node: node.clone(),
@@ -270,9 +270,11 @@ async fn receive(
     ending: &Ending,
     to: PathBuf,
     monitor: SharedMonitor,
-) -> (Result<Arrived, ExportError>, Option<Status>) {
-    let (sender, chunks) = sync_channel(CHUNKS_WAITING);
-    let taking = tokio::task::spawn_blocking(move || take(Chunks::new(chunks), &to, &*monitor));
+) -> (Result<IncomingBackup, ExportError>, Option<Status>) {
+    let (sender, chunks) = sync_channel(MAX_QUEUED_CHUNKS);
+    let taking = tokio::task::spawn_blocking(move || {
+        receive_backup(ChunkReader::new(chunks), &to, &*monitor)
+    });
     let mut status = None;
     let forwarded = forward_chunks(&mut stream, ending, &mut status, sender).await;
     let arrived = match (taking.await, forwarded) {
@@ -293,8 +295,8 @@ async fn forward_chunks(
     loop {
         let mut chunk = vec![0; CHUNK_BYTES];
         let count = tokio::select! {
-            count = tokio::time::timeout(STALLED_AFTER, stream.read(&mut chunk)) => count
-                .map_err(|source| ExportError::Stalled { after: STALLED_AFTER, source })?
+            count = tokio::time::timeout(STALL_TIMEOUT, stream.read(&mut chunk)) => count
+                .map_err(|source| ExportError::Stalled { after: STALL_TIMEOUT, source })?
                 .map_err(ExportError::ConnectionLost)?,
             ended = ending.clone(), if status.is_none() => match ended {
                 Some(ended) => {
@@ -318,15 +320,15 @@ async fn forward_chunks(
 }
 
 /// Reads the received chunks as one stream.
-struct Chunks {
+struct ChunkReader {
     coming: Receiver<Vec<u8>>,
     chunk: Vec<u8>,
     read: usize,
 }
 
-impl Chunks {
+impl ChunkReader {
     fn new(coming: Receiver<Vec<u8>>) -> Self {
-        Chunks {
+        ChunkReader {
             coming,
             chunk: Vec::new(),
             read: 0,
@@ -334,7 +336,7 @@ impl Chunks {
     }
 }
 
-impl Read for Chunks {
+impl Read for ChunkReader {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         if self.read == self.chunk.len() {
             match self.coming.recv() {

@@ -1,7 +1,7 @@
 //! Defines the errors and progress events of an export.
 
 use cluster_client::api_error_message;
-use cluster_client::names::REPOSITORY;
+use cluster_client::names::HOST_BACKUP_DIR;
 use cluster_client::pods::exec::ExecError;
 use repository::transfer::TransferError;
 use std::time::Duration;
@@ -75,7 +75,7 @@ pub enum ExportError {
     #[error("{node}: {message}")]
     Command { node: String, message: String },
     #[error(
-        "no data received for {}s; try again, or copy the backup directly from {REPOSITORY} on \
+        "no data received for {}s; try again, or copy the backup directly from {HOST_BACKUP_DIR} on \
          the node",
         .after.as_secs()
     )]

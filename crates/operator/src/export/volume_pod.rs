@@ -25,7 +25,7 @@ impl VolumePod {
         let failed = |error: kube::Error| ExportError::Api(Box::new(error));
         let looking = async {
             let namespace = read_namespace(client).await?;
-            let pod = servers::of_volume(client, namespace, node).await?;
+            let pod = servers::find_volume_pod(client, namespace, node).await?;
             Ok((namespace, pod))
         };
         let (namespace, found) = tokio::time::timeout(ANSWER_WITHIN, looking)
@@ -39,13 +39,13 @@ impl VolumePod {
                 is_own: false,
             });
         }
-        let Some(pvc) = volume_reader::volume_of(client, namespace, node)
+        let Some(pvc) = volume_reader::find_claim(client, namespace, node)
             .await
             .map_err(failed)?
         else {
             return Err(ExportError::NoVolume(node.into()));
         };
-        if let Some(why) = volume_reader::not_fenced(client, node)
+        if let Some(why) = volume_reader::unfenced_reason(client, node)
             .await
             .map_err(failed)?
         {
@@ -69,13 +69,13 @@ impl VolumePod {
         &self.pod
     }
 
-    pub(super) async fn wait_until_it_runs(&self) -> Result<(), ExportError> {
-        let waited = volume_reader::wait_until_it_runs(&self.client, &self.pod).await;
+    pub(super) async fn wait_until_running(&self) -> Result<(), ExportError> {
+        let waited = volume_reader::wait_until_running(&self.client, &self.pod).await;
         waited.map_err(ExportError::VolumePod)
     }
 
     /// Deletes the pod if this export created it.
-    pub(super) async fn end(self) {
+    pub(super) async fn clean_up(self) {
         if self.is_own {
             volume_reader::delete(&self.client, &self.pod).await;
         }

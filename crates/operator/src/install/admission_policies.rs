@@ -24,7 +24,7 @@ pub(crate) fn all(
     let mut all = Vec::new();
     all.extend(own_node_only(home));
     all.extend(own_token_only(home));
-    all.extend(asked_by_a_backup(home, earlier));
+    all.extend(reserved_backup_annotation(home, earlier));
     all.extend(no_conversion(home));
     let pods = PodPolicy {
         image,
@@ -35,7 +35,7 @@ pub(crate) fn all(
     all
 }
 
-fn user(home: &str, account: &str) -> String {
+fn is_service_account(home: &str, account: &str) -> String {
     format!("request.userInfo.username == 'system:serviceaccount:{home}:{account}'")
 }
 
@@ -62,7 +62,7 @@ fn policy(name: &str, spec: Value) -> [Value; 2] {
 
 /// Restricts a backup server to the `NodeBackup` of the node that its token is bound to.
 fn own_node_only(home: &str) -> [Value; 2] {
-    let expression = of_own_node("object.metadata.name");
+    let expression = token_is_bound_to("object.metadata.name");
     policy(
         "etcd-lifeboat-own-node-only",
         json!({
@@ -75,7 +75,7 @@ fn own_node_only(home: &str) -> [Value; 2] {
             }]},
             "matchConditions": [{
                 "name": "backup-servers",
-                "expression": format!("{} || {}", user(home, AGENT_ACCOUNT), user(home, SIDECAR_ACCOUNT)),
+                "expression": format!("{} || {}", is_service_account(home, AGENT_ACCOUNT), is_service_account(home, SIDECAR_ACCOUNT)),
             }],
             "validations": [validation(
                 &expression,
@@ -88,7 +88,7 @@ fn own_node_only(home: &str) -> [Value; 2] {
 /// Lets a sidecar renew its token only for its own node. An unbound token would be valid on every
 /// machine.
 fn own_token_only(home: &str) -> [Value; 2] {
-    let node = of_own_node("object.spec.boundObjectRef.name");
+    let node = token_is_bound_to("object.spec.boundObjectRef.name");
     policy(
         "etcd-lifeboat-own-token-only",
         json!({
@@ -99,7 +99,7 @@ fn own_token_only(home: &str) -> [Value; 2] {
                 "operations": ["CREATE"],
                 "resources": ["serviceaccounts/token"],
             }]},
-            "matchConditions": [{"name": "sidecars", "expression": user(home, SIDECAR_ACCOUNT)}],
+            "matchConditions": [{"name": "sidecars", "expression": is_service_account(home, SIDECAR_ACCOUNT)}],
             "validations": [validation(
                 &format!(
                     "has(object.spec.boundObjectRef) && object.spec.boundObjectRef.kind == 'Node' && {node}"
@@ -111,7 +111,7 @@ fn own_token_only(home: &str) -> [Value; 2] {
 }
 
 /// Returns a CEL expression that is true if the request's token is bound to the node `name`.
-fn of_own_node(name: &str) -> String {
+fn token_is_bound_to(name: &str) -> String {
     let node = "request.userInfo.extra['authentication.kubernetes.io/node-name']";
     format!(
         "has(request.userInfo.extra) && 'authentication.kubernetes.io/node-name' in request.userInfo.extra && {node}[0] == {name}"
@@ -120,7 +120,7 @@ fn of_own_node(name: &str) -> String {
 
 /// Reserves the annotation that links an `EtcdBackup` to a `Backup` for the CronJobs' service
 /// account, because it decides which backups are pruned. Owner references could be forged.
-fn asked_by_a_backup(home: &str, earlier: Option<&str>) -> [Value; 2] {
+fn reserved_backup_annotation(home: &str, earlier: Option<&str>) -> [Value; 2] {
     let annotation = |object: &str| {
         format!(
             "has({object}.metadata.annotations) && '{BACKUP_ANNOTATION}' in {object}.metadata.annotations ? {object}.metadata.annotations['{BACKUP_ANNOTATION}'] : ''"
@@ -128,7 +128,9 @@ fn asked_by_a_backup(home: &str, earlier: Option<&str>) -> [Value; 2] {
     };
     let before = format!("oldObject == null ? '' : ({})", annotation("oldObject"));
     let requesters = std::iter::once(home).chain(earlier);
-    let requesters: Vec<_> = requesters.map(|home| user(home, REQUEST_ACCOUNT)).collect();
+    let requesters: Vec<_> = requesters
+        .map(|home| is_service_account(home, REQUEST_ACCOUNT))
+        .collect();
     policy(
         "etcd-lifeboat-asked-by-a-backup",
         json!({
@@ -169,7 +171,7 @@ fn no_conversion(home: &str) -> [Value; 2] {
                 "operations": ["CREATE", "UPDATE"],
                 "resources": ["customresourcedefinitions"],
             }]},
-            "matchConditions": [{"name": "the-operator", "expression": user(home, OPERATOR_ACCOUNT)}],
+            "matchConditions": [{"name": "the-operator", "expression": is_service_account(home, OPERATOR_ACCOUNT)}],
             "validations": [validation(
                 "!has(object.spec.conversion) || object.spec.conversion.strategy == 'None'",
                 "the etcd-lifeboat operator is not allowed to configure a CRD conversion webhook",
@@ -198,7 +200,7 @@ fn own_pods_only(home: &str, pods: &PodPolicy<'_>) -> [Value; 2] {
                     "resources": ["cronjobs", "jobs"],
                 },
             ]},
-            "matchConditions": [{"name": "the-operator", "expression": user(home, OPERATOR_ACCOUNT)}],
+            "matchConditions": [{"name": "the-operator", "expression": is_service_account(home, OPERATOR_ACCOUNT)}],
             "variables": pod_policy::variables(),
             "validations": pods.rules(),
         }),
@@ -207,7 +209,7 @@ fn own_pods_only(home: &str, pods: &PodPolicy<'_>) -> [Value; 2] {
     let capabilities = format!(
         "Backup server pods run with no capabilities, except for {READ_CAPABILITY} on platforms \
          where it is needed to read etcd files owned by a non-root user: {}.",
-        NodeLayout::read_capability_for()
+        NodeLayout::setups_needing_read_capability()
     );
     if let Some(metadata) = policy.get_mut("metadata").and_then(Value::as_object_mut) {
         let description = json!({"kubernetes.io/description": capabilities});

@@ -3,11 +3,13 @@
 //! The CRDs are updated before the backup servers, because an older CRD would drop new status
 //! fields.
 
-use cluster_api::api_group::Group;
+use cluster_api::api_group::ApiGroup;
 use cluster_api::resources::{self, Backup};
-use cluster_client::api_group::{IN_USE, read_group};
+use cluster_client::api_group::{IN_USE_ANNOTATION, read_group};
 use cluster_client::cluster_info::ClusterInfo;
-use cluster_client::names::{FIELD_MANAGER, MANAGED_BY, US, is_managed_by_us as is_ours};
+use cluster_client::names::{
+    FIELD_MANAGER, MANAGED_BY, MANAGED_BY_VALUE, is_managed_by_us as is_ours,
+};
 use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::api::{Api, ObjectMeta, Patch, PatchParams, PostParams};
@@ -25,7 +27,7 @@ pub(crate) async fn create_namespace(client: &Client, name: &str) -> Result<(), 
         },
         ..Namespace::default()
     };
-    ignore_conflict(namespaces.create(&PostParams::default(), &namespace).await)
+    ignore_already_exists(namespaces.create(&PostParams::default(), &namespace).await)
 }
 
 /// Creates missing CRDs and updates those that this operator created, but no others. On OpenShift,
@@ -33,14 +35,14 @@ pub(crate) async fn create_namespace(client: &Client, name: &str) -> Result<(), 
 pub(crate) async fn apply_crds(client: &Client, cluster: &ClusterInfo) -> Result<(), kube::Error> {
     let all: Api<CustomResourceDefinition> = Api::all(client.clone());
     for mut definition in resources::crds(cluster.group) {
-        let own = definition.spec.group == Group::OWN;
+        let own = definition.spec.group == ApiGroup::OWN;
         if !own && cluster.platform == Platform::OpenShift {
             continue;
         }
         // CRDs in our own group need no ownership label, and Helm sets its own.
         if !own {
             let labels = definition.metadata.labels.get_or_insert_default();
-            labels.insert(MANAGED_BY.into(), US.into());
+            labels.insert(MANAGED_BY.into(), MANAGED_BY_VALUE.into());
         }
         let params = PostParams {
             field_manager: Some(FIELD_MANAGER.into()),
@@ -65,12 +67,12 @@ pub(crate) async fn apply_crds(client: &Client, cluster: &ClusterInfo) -> Result
 
 /// Marks our own group as in use for backup servers and commands, unless the CRDs already show it.
 pub(crate) async fn mark_own_group(client: &Client) -> Result<(), kube::Error> {
-    if read_group(client).await? == Group::Lifeboat {
+    if read_group(client).await? == ApiGroup::Lifeboat {
         return Ok(());
     }
     let all: Api<CustomResourceDefinition> = Api::all(client.clone());
-    let patch = Patch::Merge(json!({"metadata": {"annotations": {IN_USE: "true"}}}));
-    let name = Group::Lifeboat.crd_name::<Backup>();
+    let patch = Patch::Merge(json!({"metadata": {"annotations": {IN_USE_ANNOTATION: "true"}}}));
+    let name = ApiGroup::Lifeboat.crd_name::<Backup>();
     all.patch(&name, &PatchParams::default(), &patch).await?;
     Ok(())
 }
@@ -83,7 +85,7 @@ async fn is_managed_by_us(
     Ok(found.is_some_and(|found| is_ours(found.labels())))
 }
 
-fn ignore_conflict<T>(created: Result<T, kube::Error>) -> Result<(), kube::Error> {
+fn ignore_already_exists<T>(created: Result<T, kube::Error>) -> Result<(), kube::Error> {
     match created {
         Ok(_) => Ok(()),
         Err(kube::Error::Api(status)) if status.code == 409 => Ok(()),

@@ -6,16 +6,17 @@ use crate::install::monitoring::{
     DEFAULT_DOCS_URL, SECURE_PORT_NAME, monitoring, openshift_discovery,
 };
 use crate::install::rbac::{
-    agent_rules, granted, named, operator_rules, operator_rules_in_namespace, request_rules, rule,
+    account_role_and_binding, agent_rules, named_rule, operator_rules, operator_rules_in_namespace,
+    request_rules, rule,
 };
 use crate::install::security_context::constraints;
 use crate::objects::pod::control_plane_affinity;
 use crate::objects::secure_metrics::{self, OPERATOR_PORT};
-use cluster_api::api_group::Group;
+use cluster_api::api_group::ApiGroup;
 use cluster_api::resources::crds;
 use cluster_client::cluster_info::{KUBEADM_CONFIG, KUBEADM_NAMESPACE};
 use cluster_client::names::{
-    AGENT_ACCOUNT, OPERATOR_ACCOUNT, OPERATOR_APP as APP, OWN_NAMESPACE, REQUEST_ACCOUNT,
+    AGENT_ACCOUNT, OPERATOR_ACCOUNT, OPERATOR_APP as APP, OWN_NAMESPACE_SUFFIX, REQUEST_ACCOUNT,
     SIDECAR_ACCOUNT, default_namespace,
 };
 use k8s_openapi::Resource as _;
@@ -26,7 +27,7 @@ use serde_json::{Value, json};
 
 /// The kind of cluster to install into.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Target {
+pub enum InstallTarget {
     /// Any cluster other than OpenShift or MicroShift.
     Kubernetes,
     /// MicroShift, which has SecurityContextConstraints but no other OpenShift APIs.
@@ -38,15 +39,18 @@ pub enum Target {
     OpenShiftEtcd,
 }
 
-impl Target {
+impl InstallTarget {
     /// Returns the operator's namespace.
     #[must_use]
     pub fn namespace(self) -> &'static str {
-        default_namespace(self == Target::OpenShiftEtcd)
+        default_namespace(self == InstallTarget::OpenShiftEtcd)
     }
 
     fn is_openshift(self) -> bool {
-        matches!(self, Target::OpenShift | Target::OpenShiftEtcd)
+        matches!(
+            self,
+            InstallTarget::OpenShift | InstallTarget::OpenShiftEtcd
+        )
     }
 }
 
@@ -55,9 +59,9 @@ impl Target {
 pub struct InstallOptions {
     /// The image of the operator and of the pods that it creates.
     pub image: String,
-    /// The namespace of the operator: [`Target::namespace`], or a placeholder.
+    /// The namespace of the operator: [`InstallTarget::namespace`], or a placeholder.
     pub namespace: String,
-    pub target: Target,
+    pub target: InstallTarget,
     /// Whether to include the CRDs.
     pub crds: bool,
     /// Whether to add objects for the Prometheus operator.
@@ -81,13 +85,13 @@ pub fn all(install: &InstallOptions) -> Vec<Value> {
     let (home, target) = (&install.namespace, install.target);
     let mut all = Vec::new();
     if install.crds {
-        all.extend(definitions());
+        all.extend(crd_manifests());
     }
-    if target != Target::OpenShiftEtcd {
+    if target != InstallTarget::OpenShiftEtcd {
         all.push(namespace(home, target, install.monitoring));
     }
     // On OpenShift, etcd's static pod belongs to OpenShift's operator, so it cannot have a sidecar.
-    let sidecar = (target == Target::Kubernetes).then_some(SIDECAR_ACCOUNT);
+    let sidecar = (target == InstallTarget::Kubernetes).then_some(SIDECAR_ACCOUNT);
     let accounts = [OPERATOR_ACCOUNT, AGENT_ACCOUNT, REQUEST_ACCOUNT];
     for account in accounts.into_iter().chain(sidecar) {
         all.push(service_account(account, install));
@@ -97,19 +101,34 @@ pub fn all(install: &InstallOptions) -> Vec<Value> {
         (AGENT_ACCOUNT, agent_rules()),
         (REQUEST_ACCOUNT, request_rules()),
     ] {
-        all.extend(granted(home, None, account, &rules));
+        all.extend(account_role_and_binding(home, None, account, &rules));
     }
     if let Some(account) = sidecar {
-        all.extend(granted(home, None, account, &agent_rules()));
-        let renew = named("", "serviceaccounts/token", &[account], &["create"]);
-        all.extend(granted(home, Some(home), account, &json!([renew])));
+        all.extend(account_role_and_binding(
+            home,
+            None,
+            account,
+            &agent_rules(),
+        ));
+        let renew = named_rule("", "serviceaccounts/token", &[account], &["create"]);
+        all.extend(account_role_and_binding(
+            home,
+            Some(home),
+            account,
+            &json!([renew]),
+        ));
     }
     if !target.is_openshift() {
-        let read = named("", "configmaps", &[KUBEADM_CONFIG], &["get"]);
+        let read = named_rule("", "configmaps", &[KUBEADM_CONFIG], &["get"]);
         let namespace = Some(KUBEADM_NAMESPACE);
-        all.extend(granted(home, namespace, OPERATOR_ACCOUNT, &json!([read])));
+        all.extend(account_role_and_binding(
+            home,
+            namespace,
+            OPERATOR_ACCOUNT,
+            &json!([read]),
+        ));
     }
-    all.extend(granted(
+    all.extend(account_role_and_binding(
         home,
         Some(home),
         OPERATOR_ACCOUNT,
@@ -118,12 +137,18 @@ pub fn all(install: &InstallOptions) -> Vec<Value> {
     // Events for cluster-scoped objects are stored in the `default` namespace.
     for account in [OPERATOR_ACCOUNT, AGENT_ACCOUNT].into_iter().chain(sidecar) {
         let rules = json!([rule("events.k8s.io", &["events"], &["create", "patch"])]);
-        all.extend(granted(home, Some("default"), account, &rules));
+        all.extend(account_role_and_binding(
+            home,
+            Some("default"),
+            account,
+            &rules,
+        ));
     }
-    if target != Target::Kubernetes {
+    if target != InstallTarget::Kubernetes {
         all.extend(constraints(home));
     }
-    let earlier = (target == Target::OpenShift).then(|| Target::OpenShiftEtcd.namespace());
+    let earlier =
+        (target == InstallTarget::OpenShift).then(|| InstallTarget::OpenShiftEtcd.namespace());
     all.extend(admission_policies::all(
         home,
         earlier,
@@ -135,12 +160,13 @@ pub fn all(install: &InstallOptions) -> Vec<Value> {
     if install.monitoring {
         let docs = install.docs_url.as_deref().unwrap_or(DEFAULT_DOCS_URL);
         all.extend(monitoring(home, target.is_openshift(), METRICS_PORT, docs));
-        if target == Target::OpenShift {
+        if target == InstallTarget::OpenShift {
             all.extend(openshift_discovery(home));
         }
     }
-    if target == Target::OpenShift {
-        all.iter_mut().for_each(|object| set_apart(object, home));
+    if target == InstallTarget::OpenShift {
+        all.iter_mut()
+            .for_each(|object| add_name_suffix(object, home));
     }
     all
 }
@@ -163,7 +189,7 @@ fn service_account(name: &str, install: &InstallOptions) -> Value {
 
 /// Adds a suffix to the name of an object outside our namespace. On OpenShift, this installation
 /// can coexist with an earlier one, and neither may replace or delete the other's objects.
-fn set_apart(object: &mut Value, home: &str) {
+fn add_name_suffix(object: &mut Value, home: &str) {
     let text = |path: &str| object.pointer(path).and_then(Value::as_str);
     let is_shared = matches!(
         text("/kind"),
@@ -175,14 +201,14 @@ fn set_apart(object: &mut Value, home: &str) {
     // Rename the references in bindings as well.
     for path in ["/metadata/name", "/roleRef/name", "/spec/policyName"] {
         if let Some(Value::String(name)) = object.pointer_mut(path) {
-            name.push_str(OWN_NAMESPACE);
+            name.push_str(OWN_NAMESPACE_SUFFIX);
         }
     }
 }
 
 /// Returns the CRDs. They also select the API group: without them, the operator uses the legacy
 /// groups (on OpenShift, only if those CRDs already exist).
-fn definitions() -> Vec<Value> {
+fn crd_manifests() -> Vec<Value> {
     // Deleting a CRD deletes its objects, so exempt the CRDs from pruning by Helm, Argo CD
     // (docs/user-guide/sync-options.md) and Flux (kustomize-controller:
     // docs/spec/v1/kustomizations.md). All three apply CRDs first.
@@ -191,7 +217,7 @@ fn definitions() -> Vec<Value> {
         "helm.sh/resource-policy": "keep",
         "kustomize.toolkit.fluxcd.io/prune": "disabled",
     });
-    let all = crds(Group::Lifeboat).into_iter();
+    let all = crds(ApiGroup::Lifeboat).into_iter();
     all.map(|definition| {
         json!({
             "apiVersion": CustomResourceDefinition::API_VERSION,
@@ -205,7 +231,7 @@ fn definitions() -> Vec<Value> {
 
 /// Builds the namespace. Backup pods mount host paths, which requires the `privileged` Pod Security
 /// level. The API server still warns about violations of `restricted`.
-fn namespace(name: &str, target: Target, monitoring: bool) -> Value {
+fn namespace(name: &str, target: InstallTarget, monitoring: bool) -> Value {
     let mut metadata = json!({
         "name": name,
         "labels": {
@@ -223,7 +249,7 @@ fn namespace(name: &str, target: Target, monitoring: bool) -> Value {
     // OpenShift's Prometheus only monitors namespaces with this label
     // (openshift/cluster-monitoring-operator: assets/prometheus-k8s/prometheus.yaml).
     let labels = metadata.get_mut("labels").and_then(Value::as_object_mut);
-    if let Some(labels) = labels.filter(|_| monitoring && target == Target::OpenShift) {
+    if let Some(labels) = labels.filter(|_| monitoring && target == InstallTarget::OpenShift) {
         labels.insert("openshift.io/cluster-monitoring".into(), "true".into());
     }
     json!({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata})
@@ -333,7 +359,7 @@ fn deployment(install: &InstallOptions) -> Vec<Value> {
     // an egress rule would itself deny all other egress.
     if let Some(rules) = rules
         .as_object_mut()
-        .filter(|_| install.target == Target::OpenShiftEtcd)
+        .filter(|_| install.target == InstallTarget::OpenShiftEtcd)
     {
         rules.insert("policyTypes".into(), json!(["Ingress", "Egress"]));
         let ports = API_SERVER_PORTS.map(|port| json!({"protocol": "TCP", "port": port}));

@@ -4,7 +4,7 @@
 //! For the fields, see the Prometheus operator's `Documentation/api-reference/api.md` and
 //! `pkg/prometheus/promcfg.go`.
 
-use crate::install::rbac::{bound, rule};
+use crate::install::rbac::{role_and_binding, rule};
 use crate::objects::secure_metrics::{CERTIFICATE_SECRET, OPERATOR_PORT, SERVER_PORT};
 use cluster_client::metrics_access::{METRICS_PATH, METRICS_VERB};
 use cluster_client::names::{AGENT_ACCOUNT, OPERATOR_ACCOUNT, OPERATOR_APP as APP, SERVER_APP};
@@ -13,10 +13,10 @@ use serde_json::{Value, json};
 /// Name of the operator's TLS metrics port in its pod and Service.
 pub(crate) const SECURE_PORT_NAME: &str = "https";
 /// The service account and role that can read metrics.
-const READER: &str = "etcd-lifeboat-metrics-reader";
+const METRICS_READER: &str = "etcd-lifeboat-metrics-reader";
 /// The role that can create token and access reviews.
-const REVIEWER: &str = "etcd-lifeboat-metrics-auth";
-const SERVERS: &str = "etcd-lifeboat-servers";
+const METRICS_AUTH_ROLE: &str = "etcd-lifeboat-metrics-auth";
+const SERVER_MONITOR_NAME: &str = "etcd-lifeboat-servers";
 const DASHBOARD: &str = "etcd-lifeboat-dashboard";
 /// The ConfigMap with OpenShift's service CA.
 const SERVICE_CA: &str = "etcd-lifeboat-service-ca";
@@ -51,7 +51,7 @@ pub fn parse_docs_url(url: &str) -> Result<String, InvalidDocsUrl> {
 /// the base URL of the manual.
 pub(crate) fn monitoring(home: &str, openshift: bool, port: u16, docs: &str) -> Vec<Value> {
     let mut all = vec![service(home, openshift, port), network_policy(home)];
-    all.extend(reader(home));
+    all.extend(metrics_reader_objects(home));
     let review = json!([
         rule("authentication.k8s.io", &["tokenreviews"], &["create"]),
         rule(
@@ -60,10 +60,10 @@ pub(crate) fn monitoring(home: &str, openshift: bool, port: u16, docs: &str) -> 
             &["create"]
         ),
     ]);
-    all.extend(bound(
+    all.extend(role_and_binding(
         home,
         None,
-        REVIEWER,
+        METRICS_AUTH_ROLE,
         &[OPERATOR_ACCOUNT, AGENT_ACCOUNT],
         &review,
     ));
@@ -73,8 +73,12 @@ pub(crate) fn monitoring(home: &str, openshift: bool, port: u16, docs: &str) -> 
     all.extend([
         service_monitor(home, openshift),
         pod_monitor(home, openshift),
-        rules(home, APP, &with_runbook_urls(alerts(), docs)),
-        rules(home, SERVERS, &with_runbook_urls(server_alerts(), docs)),
+        prometheus_rule(home, APP, &with_runbook_urls(operator_alerts(), docs)),
+        prometheus_rule(
+            home,
+            SERVER_MONITOR_NAME,
+            &with_runbook_urls(server_alerts(), docs),
+        ),
         dashboard(home),
     ]);
     all
@@ -122,11 +126,11 @@ fn network_policy(home: &str) -> Value {
 /// Builds a service account that can only read metrics, so that an impostor backup server cannot
 /// obtain Prometheus's own token. A PodMonitor could not reference that token anyway, and OpenShift
 /// rejects monitors that do.
-fn reader(home: &str) -> Vec<Value> {
+fn metrics_reader_objects(home: &str) -> Vec<Value> {
     let account = json!({
         "apiVersion": "v1",
         "kind": "ServiceAccount",
-        "metadata": {"name": READER, "namespace": home},
+        "metadata": {"name": METRICS_READER, "namespace": home},
         "automountServiceAccountToken": false,
     });
     // Kubernetes populates this Secret with the token.
@@ -134,15 +138,21 @@ fn reader(home: &str) -> Vec<Value> {
         "apiVersion": "v1",
         "kind": "Secret",
         "metadata": {
-            "name": READER,
+            "name": METRICS_READER,
             "namespace": home,
-            "annotations": {"kubernetes.io/service-account.name": READER},
+            "annotations": {"kubernetes.io/service-account.name": METRICS_READER},
         },
         "type": "kubernetes.io/service-account-token",
     });
     let read = json!([{"nonResourceURLs": [METRICS_PATH], "verbs": [METRICS_VERB]}]);
     let mut all = vec![account, token];
-    all.extend(bound(home, None, READER, &[READER], &read));
+    all.extend(role_and_binding(
+        home,
+        None,
+        METRICS_READER,
+        &[METRICS_READER],
+        &read,
+    ));
     all
 }
 
@@ -174,7 +184,7 @@ fn endpoint(home: &str, openshift: bool) -> serde_json::Map<String, Value> {
         "interval": "30s",
         "scheme": "https",
         "tlsConfig": tls,
-        "authorization": {"credentials": {"name": READER, "key": "token"}},
+        "authorization": {"credentials": {"name": METRICS_READER, "key": "token"}},
     });
     endpoint.as_object().cloned().unwrap_or_default()
 }
@@ -214,12 +224,12 @@ fn pod_monitor(home: &str, openshift: bool) -> Value {
     json!({
         "apiVersion": "monitoring.coreos.com/v1",
         "kind": "PodMonitor",
-        "metadata": {"name": SERVERS, "namespace": home},
+        "metadata": {"name": SERVER_MONITOR_NAME, "namespace": home},
         "spec": {"selector": {"matchLabels": {"app": SERVER_APP}}, "podMetricsEndpoints": [endpoint]},
     })
 }
 
-fn rules(home: &str, name: &str, groups: &Value) -> Value {
+fn prometheus_rule(home: &str, name: &str, groups: &Value) -> Value {
     json!({
         "apiVersion": "monitoring.coreos.com/v1",
         "kind": "PrometheusRule",
@@ -264,7 +274,7 @@ pub(crate) fn openshift_discovery(home: &str) -> [Value; 2] {
         rule("", &["services", "endpoints", "pods"], &read),
         rule("discovery.k8s.io", &["endpointslices"], &read),
     ]);
-    let [role, mut binding] = bound(
+    let [role, mut binding] = role_and_binding(
         home,
         Some(home),
         "prometheus-k8s",
@@ -282,7 +292,7 @@ fn server_alerts() -> Value {
     serde_saphyr::from_str(SERVER_ALERTS).unwrap_or_default()
 }
 
-fn alerts() -> Value {
+fn operator_alerts() -> Value {
     let alert = |name: &str, expr: &str, wait: &str, severity: &str, summary: &str, what: &str| {
         json!({
             "alert": name,
@@ -399,7 +409,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_alerts_of_the_servers_are_installed_as_they_are() {
+    fn all_server_alerts_are_installed() {
         let alerts = server_alerts();
         let rules = alerts["groups"][0]["rules"].as_array().unwrap();
         let alerts = rules.iter().filter(|rule| rule["alert"].is_string());

@@ -5,13 +5,13 @@
 //! checked, because OpenShift's updater can adopt it at any time.
 
 use crate::context::abort_for_test;
-use cluster_api::api_group::Group;
+use cluster_api::api_group::ApiGroup;
 use cluster_api::resources::{Backup, crds};
 use cluster_client::api_error_message;
-use cluster_client::api_group::IN_USE;
+use cluster_client::api_group::IN_USE_ANNOTATION;
 use cluster_client::error::ignore_not_found;
-use cluster_client::legacy_crds::{Ownership, crd_names};
-use cluster_client::names::{MANAGED_BY, MOVE_MANAGER, US};
+use cluster_client::legacy_crds::{CrdOwnership, crd_names};
+use cluster_client::names::{MANAGED_BY, MANAGED_BY_VALUE, MOVE_MANAGER};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::api::{Api, DeleteParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::{Client, ResourceExt};
@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
 /// The message with which a read-only CRD rejects a write.
-pub(super) const READ_ONLY: &str = "this resource is being moved by `kubectl lifeboat move-resources`: use apiVersion lifeboat.etcd.io/v1alpha1";
+pub(super) const READ_ONLY_MESSAGE: &str = "this resource is being moved by `kubectl lifeboat move-resources`: use apiVersion lifeboat.etcd.io/v1alpha1";
 /// Another replica takes over after 15 s, and a kubelet may wait before it restarts a container.
 const MAX_WAIT: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -27,11 +27,11 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A migration failure, with a remedy in its message.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub struct MoveError(pub(super) String);
+pub struct MigrationError(pub(super) String);
 
-impl From<kube::Error> for MoveError {
+impl From<kube::Error> for MigrationError {
     fn from(error: kube::Error) -> Self {
-        MoveError(api_error_message(&error))
+        MigrationError(api_error_message(&error))
     }
 }
 
@@ -44,36 +44,42 @@ pub(super) async fn write<T>(
 }
 
 /// Polls until a condition is true, or fails with `problem` after `MAX_WAIT`.
-pub(super) async fn wait_until<F>(problem: &str, is_true: impl Fn() -> F) -> Result<(), MoveError>
+pub(super) async fn wait_until<F>(
+    problem: &str,
+    is_true: impl Fn() -> F,
+) -> Result<(), MigrationError>
 where
-    F: Future<Output = Result<bool, MoveError>>,
+    F: Future<Output = Result<bool, MigrationError>>,
 {
     let deadline = Instant::now() + MAX_WAIT;
     while !is_true().await? {
         if Instant::now() > deadline {
-            return Err(MoveError(problem.into()));
+            return Err(MigrationError(problem.into()));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
 
-pub(super) struct Crds(Api<CustomResourceDefinition>);
+pub(super) struct CrdClient(Api<CustomResourceDefinition>);
 
-impl Crds {
+impl CrdClient {
     pub(super) fn new(client: &Client) -> Self {
-        Crds(Api::all(client.clone()))
+        CrdClient(Api::all(client.clone()))
     }
 
     /// Returns who owns a CRD, or `None` if it does not exist or is being deleted.
-    pub(super) async fn ownership(&self, name: &str) -> Result<Option<Ownership>, MoveError> {
+    pub(super) async fn ownership(
+        &self,
+        name: &str,
+    ) -> Result<Option<CrdOwnership>, MigrationError> {
         let found = self.0.get_metadata_opt(name).await?;
         let found = found.filter(|crd| crd.metadata.deletion_timestamp.is_none());
-        Ok(found.map(|crd| Ownership::of(&crd.metadata)))
+        Ok(found.map(|crd| CrdOwnership::from_metadata(&crd.metadata)))
     }
 
-    /// Creates the CRDs of a group. Legacy ones are not in use until [`Crds::switch`].
-    pub(super) async fn create(&self, group: Group) -> Result<(), MoveError> {
+    /// Creates the CRDs of a group. Legacy ones are not in use until [`CrdClient::switch`].
+    pub(super) async fn create(&self, group: ApiGroup) -> Result<(), MigrationError> {
         let params = PostParams {
             field_manager: Some(MOVE_MANAGER.into()),
             ..PostParams::default()
@@ -83,7 +89,7 @@ impl Crds {
             if !crd_names(group).contains(&name) {
                 continue;
             }
-            if group == Group::OpenShift {
+            if group == ApiGroup::OpenShift {
                 crd.labels_mut()
                     .insert(MANAGED_BY.into(), MOVE_MANAGER.into());
             }
@@ -95,7 +101,7 @@ impl Crds {
             match write(self.0.create(&params, &crd)).await {
                 // An interrupted migration may have left the CRD read-only or unserved.
                 Err(kube::Error::Api(status)) if status.code == 409 => {
-                    if group == Group::OpenShift {
+                    if group == ApiGroup::OpenShift {
                         self.change_versions(&name, |_| json!(crd.spec.versions))
                             .await?;
                     }
@@ -107,18 +113,21 @@ impl Crds {
     }
 
     /// Activates a group. The label on the legacy `Backup` CRD is decisive, so it is written last.
-    pub(super) async fn switch(&self, to: Group) -> Result<(), MoveError> {
+    pub(super) async fn switch(&self, to: ApiGroup) -> Result<(), MigrationError> {
         let value = match to {
-            Group::Lifeboat => MOVE_MANAGER,
-            Group::OpenShift => {
-                let patch = json!({"metadata": {"annotations": {IN_USE: null}}});
-                let own = Group::Lifeboat.crd_name::<Backup>();
+            ApiGroup::Lifeboat => MOVE_MANAGER,
+            ApiGroup::OpenShift => {
+                let patch = json!({"metadata": {"annotations": {IN_USE_ANNOTATION: null}}});
+                let own = ApiGroup::Lifeboat.crd_name::<Backup>();
                 self.patch(&own, patch).await?;
-                US
+                MANAGED_BY_VALUE
             }
         };
-        for name in crd_names(Group::OpenShift).iter().rev() {
-            if !matches!(self.ownership(name).await?, None | Some(Ownership::Foreign)) {
+        for name in crd_names(ApiGroup::OpenShift).iter().rev() {
+            if !matches!(
+                self.ownership(name).await?,
+                None | Some(CrdOwnership::Foreign)
+            ) {
                 let patch = json!({"metadata": {"labels": {MANAGED_BY: value}}});
                 ignore_not_found(self.patch(name, patch).await)?;
             }
@@ -127,8 +136,8 @@ impl Crds {
     }
 
     /// Makes the API server reject creates and updates for a CRD. Deletes are still allowed.
-    pub(super) async fn make_read_only(&self, name: &str) -> Result<(), MoveError> {
-        let rules = json!([{"rule": "false", "message": READ_ONLY}]);
+    pub(super) async fn make_read_only(&self, name: &str) -> Result<(), MigrationError> {
+        let rules = json!([{"rule": "false", "message": READ_ONLY_MESSAGE}]);
         self.change_each_version(name, |version| {
             version.insert("served".into(), true.into());
             let schema = version.get_mut("schema");
@@ -140,7 +149,7 @@ impl Crds {
         .await
     }
 
-    pub(super) async fn make_writable(&self, name: &str) -> Result<(), MoveError> {
+    pub(super) async fn make_writable(&self, name: &str) -> Result<(), MigrationError> {
         self.change_each_version(name, |version| {
             let schema = version.get_mut("schema");
             let schema = schema.and_then(|schema| schema.get_mut("openAPIV3Schema"));
@@ -152,7 +161,7 @@ impl Crds {
         .await
     }
 
-    pub(super) async fn stop_serving(&self, name: &str) -> Result<(), MoveError> {
+    pub(super) async fn stop_serving(&self, name: &str) -> Result<(), MigrationError> {
         self.change_each_version(name, |version| {
             version.insert("served".into(), false.into());
         })
@@ -160,7 +169,7 @@ impl Crds {
     }
 
     /// Deletes a CRD that is ours and not served, and waits until it is gone.
-    pub(super) async fn delete(&self, name: &str) -> Result<(), MoveError> {
+    pub(super) async fn delete(&self, name: &str) -> Result<(), MigrationError> {
         wait_until(&still_terminating(name), || async {
             let Some(crd) = self.0.get_opt(name).await? else {
                 return Ok(true);
@@ -169,8 +178,8 @@ impl Crds {
                 return Ok(false);
             }
             let is_served = crd.spec.versions.iter().any(|version| version.served);
-            if is_served || Ownership::of(&crd.metadata) != Ownership::Ours {
-                return Err(changed_meanwhile(name));
+            if is_served || CrdOwnership::from_metadata(&crd.metadata) != CrdOwnership::Ours {
+                return Err(concurrent_change_error(name));
             }
             let params = DeleteParams::default().preconditions(Preconditions {
                 uid: crd.uid(),
@@ -188,7 +197,7 @@ impl Crds {
         &self,
         name: &str,
         change: impl Fn(&mut serde_json::Map<String, Value>),
-    ) -> Result<(), MoveError> {
+    ) -> Result<(), MigrationError> {
         self.change_versions(name, |mut versions| {
             let all = versions.as_array_mut().into_iter().flatten();
             all.filter_map(Value::as_object_mut).for_each(&change);
@@ -201,13 +210,13 @@ impl Crds {
         &self,
         name: &str,
         change: impl Fn(Value) -> Value,
-    ) -> Result<(), MoveError> {
-        wait_until(&changed_meanwhile(name).0, || async {
+    ) -> Result<(), MigrationError> {
+        wait_until(&concurrent_change_error(name).0, || async {
             let Some(crd) = self.0.get_opt(name).await? else {
                 return Ok(true);
             };
-            if Ownership::of(&crd.metadata) != Ownership::Ours {
-                return Err(changed_meanwhile(name));
+            if CrdOwnership::from_metadata(&crd.metadata) != CrdOwnership::Ours {
+                return Err(concurrent_change_error(name));
             }
             let patch = json!({
                 "metadata": {"resourceVersion": crd.resource_version()},
@@ -235,8 +244,8 @@ fn still_terminating(name: &str) -> String {
     format!("the CRD {name} is still being deleted; check its status conditions for the cause")
 }
 
-fn changed_meanwhile(name: &str) -> MoveError {
-    MoveError(format!(
+fn concurrent_change_error(name: &str) -> MigrationError {
+    MigrationError(format!(
         "cannot continue the migration: another client modified the CRD {name}; try again"
     ))
 }

@@ -13,16 +13,16 @@
 //!   that it owns. A copy with fields owned by this command is incomplete.
 //! - Jobs are owned by both requests, so that the operator finds them throughout the migration.
 
-pub use super::move_crds::MoveError;
-use super::move_crds::{Crds, READ_ONLY, wait_until, write};
-use cluster_api::api_group::Group;
+pub use super::move_crds::MigrationError;
+use super::move_crds::{CrdClient, READ_ONLY_MESSAGE, wait_until, write};
+use cluster_api::api_group::ApiGroup;
 use cluster_api::resources::{BACKUP_ANNOTATION, Backup, EtcdBackup};
 use cluster_api::settings::{FOLLOW_OPENSHIFT, follows, is_setting};
 use cluster_client::api_group::read_group;
 use cluster_client::cluster_info::{is_openshift_gate_on, read_cluster_info};
 use cluster_client::error::ignore_not_found;
 use cluster_client::lease;
-use cluster_client::legacy_crds::{Ownership, crd_names};
+use cluster_client::legacy_crds::{CrdOwnership, crd_names};
 use cluster_client::names::{MOVE_MANAGER, REQUEST_ACCOUNT};
 use http::HeaderValue;
 use k8s_openapi::api::apps::v1::{DaemonSet, StatefulSet};
@@ -43,19 +43,19 @@ use text::shell::ShellCommand;
 
 /// Time allowed for every API server to apply a CRD change. A single API server took one second,
 /// and several learn of a change at different times.
-const CRD_PROPAGATION: Duration = Duration::from_secs(10);
+const CRD_PROPAGATION_DELAY: Duration = Duration::from_secs(10);
 
 /// A prepared migration to another API group.
-pub struct Move {
+pub struct GroupMigration {
     client: Client,
-    crds: Crds,
+    crds: CrdClient,
     /// The operator's namespace.
     namespace: String,
-    to: Group,
+    to: ApiGroup,
     /// The source and destination of each resource to copy.
     resources: Vec<(ApiResource, ApiResource)>,
     /// The settings of each original at the time it was copied, by UID.
-    copied: HashMap<String, Wanted>,
+    copied: HashMap<String, ObjectSettings>,
     /// The objects to migrate, as `Kind/name`.
     pub objects: Vec<String>,
     /// The CRDs that the migration deletes.
@@ -66,13 +66,13 @@ pub struct Move {
     pub is_done: bool,
 }
 
-impl Move {
+impl GroupMigration {
     /// Inspects the cluster and plans the migration without changing anything.
-    pub async fn prepare(client: Client, to: Group) -> Result<Move, MoveError> {
+    pub async fn prepare(client: Client, to: ApiGroup) -> Result<GroupMigration, MigrationError> {
         let cluster = read_cluster_info(&client).await?;
         let is_openshift = cluster.platform == Platform::OpenShift;
-        let mut plan = Move {
-            crds: Crds::new(&client),
+        let mut plan = GroupMigration {
+            crds: CrdClient::new(&client),
             client,
             namespace: cluster.namespace,
             to,
@@ -83,23 +83,26 @@ impl Move {
             notes: Vec::new(),
             is_done: false,
         };
-        let own = Group::Lifeboat.crd_name::<Backup>();
+        let own = ApiGroup::Lifeboat.crd_name::<Backup>();
         // On OpenShift, adding --crds would install a second operator, so the migration creates
         // them.
         if !is_openshift && plan.crds.ownership(&own).await?.is_none() {
-            return Err(MoveError(format!(
+            return Err(MigrationError(format!(
                 "the CRD {own} is not installed. Run `etcd-lifeboat manifests --image IMAGE \
                  --crds | kubectl apply -f -`, or set crds=true in the Helm chart, then try \
                  again"
             )));
         }
         match to {
-            Group::Lifeboat => plan.plan_forward(cluster.group, is_openshift).await?,
-            Group::OpenShift => plan.plan_back(is_openshift).await?,
+            ApiGroup::Lifeboat => plan.plan_forward(cluster.group, is_openshift).await?,
+            ApiGroup::OpenShift => plan.plan_revert(is_openshift).await?,
         }
         // An operator that records no group in its Lease is too old to support both.
-        if lease::group(&plan.client, &plan.namespace).await?.is_none() {
-            return Err(MoveError(
+        if lease::read_active_group(&plan.client, &plan.namespace)
+            .await?
+            .is_none()
+        {
+            return Err(MigrationError(
                 "the operator is not running or is too old to support the migration. Run \
                  `kubectl lifeboat status` to check, and try again once an up-to-date operator \
                  is running"
@@ -117,40 +120,44 @@ impl Move {
         Ok(plan)
     }
 
-    async fn plan_forward(&mut self, in_use: Group, is_openshift: bool) -> Result<(), MoveError> {
-        let pairs = resources(Group::OpenShift)
+    async fn plan_forward(
+        &mut self,
+        in_use: ApiGroup,
+        is_openshift: bool,
+    ) -> Result<(), MigrationError> {
+        let pairs = resources(ApiGroup::OpenShift)
             .into_iter()
             .zip(resources(self.to));
-        for (name, pair) in crd_names(Group::OpenShift).into_iter().zip(pairs) {
+        for (name, pair) in crd_names(ApiGroup::OpenShift).into_iter().zip(pairs) {
             let Some(ownership) = self.crds.ownership(&name).await? else {
                 continue;
             };
             // Once our own group is in use, objects of a CRD that we do not own are not ours.
-            if ownership == Ownership::Ours || in_use != self.to {
+            if ownership == CrdOwnership::Ours || in_use != self.to {
                 self.resources.push(pair);
             }
             let is_leftover = ownership.is_leftover();
             match ownership {
-                Ownership::Ours => self.deleted_crds.push(name),
-                Ownership::Shared(manager) if is_leftover => self.notes.push(format!(
+                CrdOwnership::Ours => self.deleted_crds.push(name),
+                CrdOwnership::Shared(manager) if is_leftover => self.notes.push(format!(
                     "the CRD {name} is managed by {manager:?}, so it and its objects will not be \
                      deleted. To delete them yourself, run `{}` after the migration",
                     ShellCommand::new("kubectl delete crd").arg(&name)
                 )),
-                Ownership::Shared(manager) => self.notes.push(format!(
+                CrdOwnership::Shared(manager) => self.notes.push(format!(
                     "the CRD {name} is managed by {manager:?}, so it and its objects will not be \
                      deleted"
                 )),
-                Ownership::Foreign if is_openshift => self.notes.push(format!(
+                CrdOwnership::Foreign if is_openshift => self.notes.push(format!(
                     "the CRD {name} was not created by etcd-lifeboat, so it and its objects \
                      will not be deleted"
                 )),
-                Ownership::Foreign => {
-                    return Err(MoveError(format!(
+                CrdOwnership::Foreign => {
+                    return Err(MigrationError(format!(
                         "cannot migrate objects: the CRD {name} was not created by the \
                          etcd-lifeboat operator. Recreate any objects you need with \
                          apiVersion {}",
-                        Backup::api_version(&Group::Lifeboat)
+                        Backup::api_version(&ApiGroup::Lifeboat)
                     )));
                 }
             }
@@ -158,7 +165,7 @@ impl Move {
         Ok(())
     }
 
-    async fn plan_back(&mut self, is_openshift: bool) -> Result<(), MoveError> {
+    async fn plan_revert(&mut self, is_openshift: bool) -> Result<(), MigrationError> {
         let refused = |why: String| {
             let hint = if is_openshift {
                 format!(
@@ -168,7 +175,7 @@ impl Move {
             } else {
                 String::new()
             };
-            Err(MoveError(format!(
+            Err(MigrationError(format!(
                 "cannot revert the migration: {why}{hint}"
             )))
         };
@@ -182,7 +189,7 @@ impl Move {
         for name in crd_names(self.to) {
             if !matches!(
                 self.crds.ownership(&name).await?,
-                None | Some(Ownership::Ours)
+                None | Some(CrdOwnership::Ours)
             ) {
                 return refused(format!("the CRD {name} is managed by another component"));
             }
@@ -194,7 +201,7 @@ impl Move {
                     .into(),
             );
         }
-        let pairs = resources(Group::Lifeboat)
+        let pairs = resources(ApiGroup::Lifeboat)
             .into_iter()
             .zip(resources(self.to));
         self.resources = pairs.collect();
@@ -202,7 +209,7 @@ impl Move {
     }
 
     /// Runs the migration. After an error, nothing is lost and another call resumes it.
-    pub async fn run(&mut self, report: &dyn Fn(&str)) -> Result<(), MoveError> {
+    pub async fn run(&mut self, report: &dyn Fn(&str)) -> Result<(), MigrationError> {
         self.crds.create(self.to).await?;
         // After an interruption, a read-only CRD would also refuse the removal of a finalizer.
         for name in &self.deleted_crds {
@@ -212,7 +219,7 @@ impl Move {
             self.wait_for_writes(&resource, true).await?;
         }
         let copies = self.copy_all(false).await?;
-        self.give_to_copies(&copies, false).await?;
+        self.transfer_ownership(&copies, false).await?;
         report(&format!("copied {}", counted(copies.len(), "object")));
         self.crds.switch(self.to).await?;
         report("switched to the target API group; waiting for the operator to pick up the change");
@@ -220,20 +227,20 @@ impl Move {
         self.make_originals_read_only().await?;
         // Pick up objects that were created or changed since the first pass.
         let copies = self.copy_all(true).await?;
-        self.give_to_copies(&copies, true).await?;
+        self.transfer_ownership(&copies, true).await?;
         self.delete_originals(&copies, report).await
     }
 
-    async fn make_originals_read_only(&self) -> Result<(), MoveError> {
-        let all = crd_names(Group::OpenShift)
+    async fn make_originals_read_only(&self) -> Result<(), MigrationError> {
+        let all = crd_names(ApiGroup::OpenShift)
             .into_iter()
-            .zip(resources(Group::OpenShift));
+            .zip(resources(ApiGroup::OpenShift));
         for (name, resource) in all.filter(|(name, _)| self.deleted_crds.contains(name)) {
             self.crds.make_read_only(&name).await?;
             self.wait_for_writes(&resource, false).await?;
         }
         if !self.deleted_crds.is_empty() {
-            tokio::time::sleep(CRD_PROPAGATION).await;
+            tokio::time::sleep(CRD_PROPAGATION_DELAY).await;
         }
         Ok(())
     }
@@ -243,7 +250,7 @@ impl Move {
         &self,
         resource: &ApiResource,
         accepted: bool,
-    ) -> Result<(), MoveError> {
+    ) -> Result<(), MigrationError> {
         let all: Api<DynamicObject> = Api::all_with(self.client.clone(), resource);
         let spec = if resource.kind == Backup::kind(&self.to) {
             json!({"etcd": {}})
@@ -262,7 +269,7 @@ impl Move {
         wait_until(&problem, || async {
             match all.create(&dry_run, &probe).await {
                 Err(kube::Error::Api(status)) if status.code == 404 => Ok(false),
-                Err(kube::Error::Api(status)) if status.message.contains(READ_ONLY) => {
+                Err(kube::Error::Api(status)) if status.message.contains(READ_ONLY_MESSAGE) => {
                     Ok(!accepted)
                 }
                 // Admission policies, which may reject the probe, run after the CRD's own rules.
@@ -288,23 +295,23 @@ impl Move {
     }
 
     /// Creates or updates the copy of every object.
-    async fn copy_all(&mut self, is_final: bool) -> Result<Vec<Copied>, MoveError> {
+    async fn copy_all(&mut self, is_final: bool) -> Result<Vec<CopiedObject>, MigrationError> {
         let mut copies = Vec::new();
         for (from, to) in &self.resources {
             for original in self.list(from, is_final).await? {
                 let (name, uid) = (original.name_any(), original.uid().unwrap_or_default());
                 if let Some(finalizer) = original.finalizers().first()
-                    && self.to == Group::Lifeboat
+                    && self.to == ApiGroup::Lifeboat
                 {
-                    return Err(MoveError(format!(
+                    return Err(MigrationError(format!(
                         "{} {name} has the finalizer {finalizer:?}, which would block \
                          deletion of its CRD; remove the finalizer and try again",
                         from.kind
                     )));
                 }
                 let copy = self.copy(to, &original).await?;
-                self.copied.insert(uid.clone(), wanted(&original));
-                copies.push(Copied {
+                self.copied.insert(uid.clone(), object_settings(&original));
+                copies.push(CopiedObject {
                     from: from.clone(),
                     name,
                     uid,
@@ -328,20 +335,20 @@ impl Move {
         resource: &ApiResource,
         original: &DynamicObject,
         mut copy: DynamicObject,
-    ) -> Result<DynamicObject, MoveError> {
+    ) -> Result<DynamicObject, MigrationError> {
         let name = original.name_any();
         let all: Api<DynamicObject> = Api::all_with(self.client.clone(), resource);
-        let of_original = wanted(original);
+        let of_original = object_settings(original);
         let uid = original.uid().unwrap_or_default();
         let copied = self.copied.get(&uid);
         loop {
-            let of_copy = wanted(&copy);
+            let of_copy = object_settings(&copy);
             let is_follower = follows(copy.annotations(), &uid);
             if !is_follower && (of_original == of_copy || copied == Some(&of_original)) {
                 return Ok(copy);
             }
             if !is_follower && copied != Some(&of_copy) {
-                return Err(MoveError(format!(
+                return Err(MigrationError(format!(
                     "{} {name} exists in both API groups with different settings; delete \
                      the one you do not need and try again",
                     resource.kind
@@ -368,7 +375,7 @@ impl Move {
         &self,
         resource: &ApiResource,
         original: &DynamicObject,
-    ) -> Result<DynamicObject, MoveError> {
+    ) -> Result<DynamicObject, MigrationError> {
         let all: Api<DynamicObject> = Api::all_with(self.client.clone(), resource);
         let name = original.name_any();
         if let Some(found) = all.get_opt(&name).await? {
@@ -448,7 +455,11 @@ impl Move {
 
     /// Makes the copies own the originals' workloads, so that those are not garbage collected. The
     /// originals remain co-owners unless `complete` is set.
-    async fn give_to_copies(&self, copies: &[Copied], complete: bool) -> Result<(), MoveError> {
+    async fn transfer_ownership(
+        &self,
+        copies: &[CopiedObject],
+        complete: bool,
+    ) -> Result<(), MigrationError> {
         let copies: HashMap<_, _> = copies.iter().map(|one| (&one.uid, &one.copy)).collect();
         let owned = [
             ApiResource::erase::<DaemonSet>(&()),
@@ -463,7 +474,7 @@ impl Move {
                 let mut current = Some(object);
                 while let Some(object) = current.take() {
                     let before = object.owner_references();
-                    let after = owners(before, &copies, complete);
+                    let after = migrated_owners(before, &copies, complete);
                     if before == after {
                         break;
                     }
@@ -487,14 +498,14 @@ impl Move {
         Ok(())
     }
 
-    async fn wait_for_operator(&self) -> Result<(), MoveError> {
+    async fn wait_for_operator(&self) -> Result<(), MigrationError> {
         let problem = "the operator has not switched to the target API group. The original objects have \
          not been deleted. Run `kubectl lifeboat status` for details, then try again";
         wait_until(problem, || async {
             if read_group(&self.client).await? != self.to {
-                return Err(MoveError(problem.into()));
+                return Err(MigrationError(problem.into()));
             }
-            let active = lease::group(&self.client, &self.namespace).await?;
+            let active = lease::read_active_group(&self.client, &self.namespace).await?;
             Ok(active.as_deref() == Some(&*Backup::group(&self.to)))
         })
         .await
@@ -502,10 +513,10 @@ impl Move {
 
     async fn delete_originals(
         &self,
-        copies: &[Copied],
+        copies: &[CopiedObject],
         report: &dyn Fn(&str),
-    ) -> Result<(), MoveError> {
-        if self.to == Group::OpenShift {
+    ) -> Result<(), MigrationError> {
+        if self.to == ApiGroup::OpenShift {
             // Keep the CRDs of our own group, which belong to the manifests.
             for copied in copies {
                 let all: Api<DynamicObject> = Api::all_with(self.client.clone(), &copied.from);
@@ -515,7 +526,7 @@ impl Move {
                 });
                 match write(all.delete(&copied.name, &params)).await {
                     Err(kube::Error::Api(status)) if status.code == 409 => {
-                        return Err(MoveError(format!(
+                        return Err(MigrationError(format!(
                             "cannot delete {} {}: it was modified during the migration; try again",
                             copied.from.kind, copied.name
                         )));
@@ -532,7 +543,7 @@ impl Move {
             self.crds.stop_serving(name).await?;
         }
         if !self.deleted_crds.is_empty() {
-            tokio::time::sleep(CRD_PROPAGATION).await;
+            tokio::time::sleep(CRD_PROPAGATION_DELAY).await;
         }
         for name in &self.deleted_crds {
             self.crds.delete(name).await?;
@@ -543,7 +554,7 @@ impl Move {
 }
 
 /// An object that exists in both groups.
-struct Copied {
+struct CopiedObject {
     from: ApiResource,
     name: String,
     uid: String,
@@ -551,7 +562,7 @@ struct Copied {
     copy: OwnerReference,
 }
 
-fn resources(group: Group) -> [ApiResource; 2] {
+fn resources(group: ApiGroup) -> [ApiResource; 2] {
     [
         ApiResource::erase::<Backup>(&group),
         ApiResource::erase::<EtcdBackup>(&group),
@@ -559,9 +570,9 @@ fn resources(group: Group) -> [ApiResource; 2] {
 }
 
 /// The settings that determine which backups are taken: the spec and our annotations.
-type Wanted = (Option<Value>, BTreeMap<String, String>);
+type ObjectSettings = (Option<Value>, BTreeMap<String, String>);
 
-fn wanted(object: &DynamicObject) -> Wanted {
+fn object_settings(object: &DynamicObject) -> ObjectSettings {
     let mut annotations = object.annotations().clone();
     annotations.retain(|key, _| is_setting(key));
     (object.data.get("spec").cloned(), annotations)
@@ -569,7 +580,7 @@ fn wanted(object: &DynamicObject) -> Wanted {
 
 /// Adds the copies of an object's owners to its owner references, and removes the originals if
 /// `complete` is set.
-fn owners(
+fn migrated_owners(
     before: &[OwnerReference],
     copies: &HashMap<&String, &OwnerReference>,
     complete: bool,

@@ -8,10 +8,10 @@
 
 use crate::objects::offsite;
 use crate::objects::pod::{PVC_MOUNT, READ_CAPABILITY};
-use crate::objects::secure_metrics::{self, ADDRESS_VARIABLE, CERTIFICATE, SERVER_PORT};
-use cluster_client::names::ROLES;
+use crate::objects::secure_metrics::{self, CERTIFICATE, POD_IP_VARIABLE, SERVER_PORT};
+use cluster_client::names::CONTROL_PLANE_ROLE_LABELS;
 use cluster_client::names::{
-    AGENT_ACCOUNT, NODE_ANNOTATION, REPOSITORY, REQUEST_ACCOUNT, VOLUME, VOLUME_MOUNT,
+    AGENT_ACCOUNT, BACKUP_VOLUME, HOST_BACKUP_DIR, NODE_ANNOTATION, REQUEST_ACCOUNT, VOLUME_MOUNT,
 };
 use platform::NodeLayout;
 use serde_json::{Value, json};
@@ -118,10 +118,10 @@ impl PodPolicy<'_> {
 
     /// Returns the rules that restrict what a pod executes.
     fn process_rules(&self) -> Vec<Value> {
-        let repository = repository_of(self.image);
+        let repository = image_repository(self.image);
         let mut exact_flags = offsite::flags().to_vec();
         exact_flags.extend([
-            format!("--backup-dir={REPOSITORY}"),
+            format!("--backup-dir={HOST_BACKUP_DIR}"),
             format!("--backup-dir={PVC_MOUNT}"),
             format!("--volume-path={VOLUME_MOUNT}"),
         ]);
@@ -139,7 +139,7 @@ impl PodPolicy<'_> {
         ];
         if self.secure_metrics {
             exact_flags.extend(secure_metrics::flags(SERVER_PORT));
-            sources.push([ADDRESS_VARIABLE, "status.podIP"]);
+            sources.push([POD_IP_VARIABLE, "status.podIP"]);
         }
         let names: Vec<_> = sources.iter().map(|[name, _]| *name).collect();
         let (exact_flags, prefixes, sources) =
@@ -197,7 +197,7 @@ impl PodPolicy<'_> {
     fn volume_rules(&self) -> Vec<Value> {
         let mounts = || NodeLayout::all().flat_map(NodeLayout::mounts);
         let mut paths: Vec<_> = mounts().map(|mount| mount.path).collect();
-        paths.push(REPOSITORY);
+        paths.push(HOST_BACKUP_DIR);
         paths.sort_unstable();
         paths.dedup();
         // The chart replaces the additional directories, and needs them at the start of the list.
@@ -205,7 +205,7 @@ impl PodPolicy<'_> {
         let paths = json!(additional.chain(paths).collect::<Vec<_>>());
         let mut types: Vec<_> = mounts()
             .map(|mount| [mount.path, mount.kind])
-            .chain(NodeLayout::all().map(|layout| [REPOSITORY, layout.backups_kind()]))
+            .chain(NodeLayout::all().map(|layout| [HOST_BACKUP_DIR, layout.backup_volume_type()]))
             .filter(|[_, kind]| kind.ends_with("OrCreate"))
             .collect();
         types.sort_unstable();
@@ -227,7 +227,7 @@ impl PodPolicy<'_> {
             "has(volume.hostPath) ? volume.hostPath.path : has(volume.projected) ? {secret_mounts}[volume.projected.sources[0].secret.name] : '{PVC_MOUNT}'"
         );
         let is_own_claim = format!(
-            "object.kind == 'StatefulSet' && mount.name == '{VOLUME}' && mount.mountPath == '{VOLUME_MOUNT}' && !variables.volumes.exists(volume, volume.name == '{VOLUME}')"
+            "object.kind == 'StatefulSet' && mount.name == '{BACKUP_VOLUME}' && mount.mountPath == '{VOLUME_MOUNT}' && !variables.volumes.exists(volume, volume.name == '{BACKUP_VOLUME}')"
         );
         let claim_fields = ["accessModes", "resources", "storageClassName", "volumeMode"];
         vec![
@@ -244,7 +244,7 @@ impl PodPolicy<'_> {
             ),
             rule(
                 &format!(
-                    "object.kind != 'StatefulSet' || variables.volumes.all(volume, volume.?hostPath.?path.orValue('') == '{REPOSITORY}')"
+                    "object.kind != 'StatefulSet' || variables.volumes.all(volume, volume.?hostPath.?path.orValue('') == '{HOST_BACKUP_DIR}')"
                 ),
                 "that runs volume-server may mount only the backup directory and its own volume",
             ),
@@ -252,7 +252,7 @@ impl PodPolicy<'_> {
             // its annotations can select the storage that the backups are copied to.
             rule(
                 &format!(
-                    "dyn(object).spec.?volumeClaimTemplates.orValue([]).all(claim, claim.metadata.name == '{VOLUME}' && claim.metadata.?annotations.orValue({{}}).all(key, key == '{NODE_ANNOTATION}') && {})",
+                    "dyn(object).spec.?volumeClaimTemplates.orValue([]).all(claim, claim.metadata.name == '{BACKUP_VOLUME}' && claim.metadata.?annotations.orValue({{}}).all(key, key == '{NODE_ANNOTATION}') && {})",
                     has_only("claim.spec", &claim_fields)
                 ),
                 "may claim only a new, empty volume from a StorageClass",
@@ -277,7 +277,7 @@ impl PodPolicy<'_> {
             rule(
                 &format!(
                     "variables.mounts.all(mount, mount.?readOnly.orValue(false) || mount.mountPath in {})",
-                    json!([REPOSITORY, PVC_MOUNT, VOLUME_MOUNT])
+                    json!([HOST_BACKUP_DIR, PVC_MOUNT, VOLUME_MOUNT])
                 ),
                 "must mount all volumes read-only, except the backup directory",
             ),
@@ -291,7 +291,7 @@ fn privilege_rules() -> Vec<Value> {
         "variables.pod.securityContext",
         "variables.container.securityContext",
     );
-    let (roles, annotations) = (json!(ROLES), json!(RUNTIME_ANNOTATIONS));
+    let (roles, annotations) = (json!(CONTROL_PLANE_ROLE_LABELS), json!(RUNTIME_ANNOTATIONS));
     vec![
         rule(
             &format!("{of_pod}.?seccompProfile.?type.orValue('') == 'RuntimeDefault'"),
@@ -376,7 +376,7 @@ fn only_fields(object: &str, fields: &[&str]) -> Value {
 }
 
 /// Strips the tag and digest from an image reference.
-fn repository_of(image: &str) -> &str {
+fn image_repository(image: &str) -> &str {
     let image = image.split_once('@').map_or(image, |(name, _)| name);
     match image.rsplit_once(':') {
         Some((name, version)) if !version.contains('/') => name,
@@ -389,7 +389,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_repository_is_an_image_without_its_version() {
+    fn image_repository_strips_tag_and_digest() {
         for (image, repository) in [
             (
                 "registry.example/etcd-lifeboat:0.1.0",
@@ -401,7 +401,7 @@ mod tests {
             ("a/b:1@sha256:00", "a/b"),
             ("b", "b"),
         ] {
-            assert_eq!(repository_of(image), repository);
+            assert_eq!(image_repository(image), repository);
         }
     }
 }

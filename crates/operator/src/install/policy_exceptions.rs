@@ -3,27 +3,27 @@
 //!
 //! Each pod is exempted only from the policies that it violates.
 
-use crate::install::manifests::{InstallOptions, Target, all};
+use crate::install::manifests::{InstallOptions, InstallTarget, all};
 use crate::objects::cron_job::cron_job;
 use crate::objects::daemon_set::daemon_set;
 use crate::objects::job::on_demand_job;
-use crate::objects::volume_set::{VolumeClass, volume_set};
-use crate::options::{Controllers, Options};
+use crate::objects::volume_set::{VolumeClaimSettings, volume_stateful_set};
+use crate::options::{ControllerSet, OperatorOptions};
 use crate::volume_reader;
-use cluster_api::annotations::placement::Storage;
-use cluster_api::api_group::Group;
+use cluster_api::annotations::placement::StorageMode;
+use cluster_api::api_group::ApiGroup;
 use cluster_api::validation::ValidBackup;
 use cluster_client::cluster_info::ClusterInfo;
-use cluster_client::crd_schema::ApiProblems;
-use cluster_client::node_layout::Access;
+use cluster_client::crd_schema::CrdProblems;
+use cluster_client::node_layout::HostAccess;
 use platform::NodeLayout;
 use platform::Platform;
-use policy::retention::tiers::History;
+use policy::retention::tiers::TieredRetention;
 use serde_json::{Value, json};
 
 /// The kind of Kyverno policy. Each kind has its own exception format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum PolicyKind {
+pub enum KyvernoPolicyKind {
     ClusterPolicy,
     /// CEL-based policies, available since Kyverno 1.16.
     ValidatingPolicy,
@@ -31,8 +31,8 @@ pub enum PolicyKind {
 
 /// Returns one exception for each workload.
 #[must_use]
-pub fn kyverno_exceptions(kind: PolicyKind) -> Vec<Value> {
-    let all = objects().into_iter();
+pub fn kyverno_exceptions(kind: KyvernoPolicyKind) -> Vec<Value> {
+    let all = workloads().into_iter();
     all.map(|object| {
         let text = |path: &str| {
             let text = object.pointer(path).and_then(Value::as_str);
@@ -43,11 +43,11 @@ pub fn kyverno_exceptions(kind: PolicyKind) -> Vec<Value> {
             "CronJob" => "/spec/jobTemplate/spec/template/spec",
             _ => "/spec/template/spec",
         };
-        let policies = not_followed(object.pointer(pod).unwrap_or(&Value::Null));
+        let policies = violated_policies(object.pointer(pod).unwrap_or(&Value::Null));
         let app = text("/metadata/labels/app");
-        let namespace = Target::Kubernetes.namespace();
+        let namespace = InstallTarget::Kubernetes.namespace();
         let (version, spec) = match kind {
-            PolicyKind::ClusterPolicy => {
+            KyvernoPolicyKind::ClusterPolicy => {
                 let policies = policies.map(|name| json!({"policyName": name, "ruleNames": ["*"]}));
                 let resources = json!({
                     "namespaces": [namespace],
@@ -59,7 +59,7 @@ pub fn kyverno_exceptions(kind: PolicyKind) -> Vec<Value> {
                 });
                 ("kyverno.io/v2", spec)
             }
-            PolicyKind::ValidatingPolicy => {
+            KyvernoPolicyKind::ValidatingPolicy => {
                 let policies = policies.map(|name| json!({"kind": "ValidatingPolicy", "name": name}));
                 let is_own = format!(
                     "object.metadata.namespace == '{namespace}' && object.metadata.?labels.app.orValue('') == '{app}'"
@@ -82,7 +82,7 @@ pub fn kyverno_exceptions(kind: PolicyKind) -> Vec<Value> {
 }
 
 /// Returns the names of the policies that a pod violates.
-fn not_followed(pod: &Value) -> impl Iterator<Item = &'static str> {
+fn violated_policies(pod: &Value) -> impl Iterator<Item = &'static str> {
     let has = |path: &str| pod.pointer(path).is_some();
     let is = |path: &str, value: Value| pod.pointer(path) == Some(&value);
     let volumes = pod.pointer("/volumes").and_then(Value::as_array);
@@ -129,10 +129,10 @@ fn not_followed(pod: &Value) -> impl Iterator<Item = &'static str> {
 }
 
 /// Returns the operator's Deployment and every workload that it or `kubectl lifeboat` creates.
-fn objects() -> Vec<Value> {
+fn workloads() -> Vec<Value> {
     const IMAGE: &str = "etcd-lifeboat";
     const NODE: &str = "node";
-    let namespace = Target::Kubernetes.namespace();
+    let namespace = InstallTarget::Kubernetes.namespace();
     // Pods need the most privileges where etcd's files are not owned by root.
     let layout = NodeLayout::Talos;
     let cluster = ClusterInfo {
@@ -141,31 +141,38 @@ fn objects() -> Vec<Value> {
         etcd_has_a_user: true,
         namespace: namespace.into(),
         external: false,
-        api_problems: ApiProblems::default(),
-        group: Group::Lifeboat,
+        api_problems: CrdProblems::default(),
+        group: ApiGroup::Lifeboat,
     };
-    let options = Options {
+    let options = OperatorOptions {
         image: IMAGE.into(),
         automated_backup: true,
         identity: String::new(),
-        controllers: Controllers::all(),
+        controllers: ControllerSet::all(),
         layout: None,
         node_directories: Vec::new(),
-        storage: Storage::Auto,
+        storage: StorageMode::Auto,
         secure_metrics: false,
         volume_flags: Vec::new(),
         server_flags: Vec::new(),
         backup_flags: Vec::new(),
     };
-    let volume = VolumeClass {
+    let volume = VolumeClaimSettings {
         class: String::new(),
         size: String::new(),
         for_one_pod: false,
     };
-    let backup = ValidBackup::of_servers();
-    let access = Access::new(layout, false, true);
-    let servers = daemon_set(&cluster, access, &options, &backup, History::DEFAULT, None);
-    let copies = volume_set(&options, namespace, NODE, &volume, backup.policy, None);
+    let backup = ValidBackup::for_default_backup();
+    let access = HostAccess::new(layout, false, true);
+    let servers = daemon_set(
+        &cluster,
+        access,
+        &options,
+        &backup,
+        TieredRetention::DEFAULT,
+        None,
+    );
+    let copies = volume_stateful_set(&options, namespace, NODE, &volume, backup.policy, None);
     let created = [
         json!(servers),
         json!(on_demand_job(&servers, NODE)),
@@ -176,7 +183,7 @@ fn objects() -> Vec<Value> {
     let installed = all(&InstallOptions {
         image: IMAGE.into(),
         namespace: namespace.into(),
-        target: Target::Kubernetes,
+        target: InstallTarget::Kubernetes,
         crds: false,
         monitoring: false,
         node_directories: Vec::new(),

@@ -3,19 +3,19 @@
 use cluster_api::offsite_target::DEFAULT_TARGET;
 use cluster_api::resources::DEFAULT_BACKUP;
 use cluster_client::names::{
-    BACKUP_GROUPS, OPERATOR_ACCOUNT, OPERATOR_APP, OWN_NAMESPACE, REQUEST_GROUPS,
+    BACKUP_GROUPS, OPERATOR_ACCOUNT, OPERATOR_APP, OWN_NAMESPACE_SUFFIX, REQUEST_GROUPS,
 };
 use serde_json::{Value, json};
 
 pub(crate) fn rule(group: &str, resources: &[&str], verbs: &[&str]) -> Value {
-    rule_in(&[group], resources, verbs)
+    rule_for_groups(&[group], resources, verbs)
 }
 
-fn rule_in(groups: &[&str], resources: &[&str], verbs: &[&str]) -> Value {
+fn rule_for_groups(groups: &[&str], resources: &[&str], verbs: &[&str]) -> Value {
     json!({"apiGroups": groups, "resources": resources, "verbs": verbs})
 }
 
-pub(crate) fn named(group: &str, resource: &str, names: &[&str], verbs: &[&str]) -> Value {
+pub(crate) fn named_rule(group: &str, resource: &str, names: &[&str], verbs: &[&str]) -> Value {
     json!({
         "apiGroups": [group],
         "resources": [resource],
@@ -26,14 +26,14 @@ pub(crate) fn named(group: &str, resource: &str, names: &[&str], verbs: &[&str])
 
 /// Returns the operator's cluster-wide permissions.
 pub(crate) fn operator_rules(openshift: bool) -> Value {
-    let mut rules = operator_rules_anywhere(openshift);
+    let mut rules = common_operator_rules(openshift);
     if let Some(rules) = rules.as_array_mut().filter(|_| openshift) {
         // Needed to detect an operator in the other namespace.
-        let binding = format!("{OPERATOR_ACCOUNT}{OWN_NAMESPACE}");
+        let binding = format!("{OPERATOR_ACCOUNT}{OWN_NAMESPACE_SUFFIX}");
         let group = "rbac.authorization.k8s.io";
         rules.extend([
-            named(group, "clusterrolebindings", &[&binding], &["get"]),
-            named("apps", "deployments", &[OPERATOR_APP], &["get"]),
+            named_rule(group, "clusterrolebindings", &[&binding], &["get"]),
+            named_rule("apps", "deployments", &[OPERATOR_APP], &["get"]),
         ]);
         // Needed to sync the settings of OpenShift's `Backup`s to ours.
         rules.push(rule("lifeboat.etcd.io", &["backups"], &["update"]));
@@ -41,7 +41,7 @@ pub(crate) fn operator_rules(openshift: bool) -> Value {
     rules
 }
 
-fn operator_rules_anywhere(openshift: bool) -> Value {
+fn common_operator_rules(openshift: bool) -> Value {
     let watch = ["list", "watch"];
     // The CRDs that the operator reads and updates. On OpenShift, the last two belong to OpenShift.
     let (own, read) = (
@@ -64,33 +64,33 @@ fn operator_rules_anywhere(openshift: bool) -> Value {
             &["customresourcedefinitions"],
             &["create"]
         ),
-        named(
+        named_rule(
             "apiextensions.k8s.io",
             "customresourcedefinitions",
             &read,
             &["get", "list", "watch"]
         ),
-        named(
+        named_rule(
             "apiextensions.k8s.io",
             "customresourcedefinitions",
             &updated,
             &["patch"]
         ),
-        rule_in(
+        rule_for_groups(
             &BACKUP_GROUPS,
             &["backups"],
             &["get", "list", "watch", "create"]
         ),
-        rule_in(&BACKUP_GROUPS, &["backups/status"], &["patch"]),
+        rule_for_groups(&BACKUP_GROUPS, &["backups/status"], &["patch"]),
         // Needed to set a `Backup` as the owner of its workloads.
-        rule_in(&BACKUP_GROUPS, &["backups/finalizers"], &["update"]),
-        rule_in(
+        rule_for_groups(&BACKUP_GROUPS, &["backups/finalizers"], &["update"]),
+        rule_for_groups(
             &REQUEST_GROUPS,
             &["etcdbackups"],
             &["list", "watch", "delete"]
         ),
-        rule_in(&REQUEST_GROUPS, &["etcdbackups/status"], &["patch"]),
-        rule_in(&REQUEST_GROUPS, &["etcdbackups/finalizers"], &["update"]),
+        rule_for_groups(&REQUEST_GROUPS, &["etcdbackups/status"], &["patch"]),
+        rule_for_groups(&REQUEST_GROUPS, &["etcdbackups/finalizers"], &["update"]),
         rule(
             "lifeboat.etcd.io",
             &["nodebackups"],
@@ -100,13 +100,13 @@ fn operator_rules_anywhere(openshift: bool) -> Value {
         rule("storage.k8s.io", &["storageclasses"], &["get", "list"]),
         rule("storage.k8s.io", &["csidrivers"], &["get"]),
         rule("", &["namespaces"], &["create"]),
-        named(
+        named_rule(
             "config.openshift.io",
             "clusterversions",
             &["version"],
             &["get"]
         ),
-        named(
+        named_rule(
             "config.openshift.io",
             "infrastructures",
             &["cluster"],
@@ -123,14 +123,14 @@ fn operator_rules_anywhere(openshift: bool) -> Value {
 pub(crate) fn operator_rules_in_namespace() -> Value {
     json!([
         rule("coordination.k8s.io", &["leases"], &["create"]),
-        named(
+        named_rule(
             "coordination.k8s.io",
             "leases",
             &["etcd-lifeboat-operator"],
             &["get", "update"]
         ),
         rule("", &["configmaps"], &["create"]),
-        named(
+        named_rule(
             "",
             "configmaps",
             &["etcd-lifeboat-default-backup"],
@@ -158,9 +158,9 @@ pub(crate) fn operator_rules_in_namespace() -> Value {
 }
 
 /// Returns the permission needed to detect the active API group.
-fn find_the_group() -> Value {
+fn group_detection_rule() -> Value {
     let names = ["backups.lifeboat.etcd.io", "backups.config.openshift.io"];
-    named(
+    named_rule(
         "apiextensions.k8s.io",
         "customresourcedefinitions",
         &names,
@@ -177,7 +177,7 @@ pub(crate) fn agent_rules() -> Value {
             "resourceNames": [DEFAULT_BACKUP],
             "verbs": ["list", "watch"],
         }),
-        named(
+        named_rule(
             "lifeboat.etcd.io",
             "offsitetargets",
             &[DEFAULT_TARGET],
@@ -185,34 +185,34 @@ pub(crate) fn agent_rules() -> Value {
         ),
         rule("lifeboat.etcd.io", &["nodebackups"], &["create", "patch"]),
         rule("lifeboat.etcd.io", &["nodebackups/status"], &["patch"]),
-        find_the_group(),
+        group_detection_rule(),
     ])
 }
 
 /// Returns the permissions of `request-backup`.
 pub(crate) fn request_rules() -> Value {
     json!([
-        rule_in(
+        rule_for_groups(
             &REQUEST_GROUPS,
             &["etcdbackups"],
             &["create", "list", "watch", "delete"]
         ),
-        find_the_group(),
+        group_detection_rule(),
     ])
 }
 
 /// Builds a role and a binding, both named after the account.
-pub(crate) fn granted(
+pub(crate) fn account_role_and_binding(
     home: &str,
     namespace: Option<&str>,
     account: &str,
     rules: &Value,
 ) -> [Value; 2] {
-    bound(home, namespace, account, &[account], rules)
+    role_and_binding(home, namespace, account, &[account], rules)
 }
 
 /// Builds a role and binds it to `accounts`. Both are cluster-scoped if `namespace` is `None`.
-pub(crate) fn bound(
+pub(crate) fn role_and_binding(
     home: &str,
     namespace: Option<&str>,
     name: &str,

@@ -64,22 +64,22 @@ pub(crate) fn constraints(home: &str) -> [Value; 2] {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::install::manifests::{InstallOptions, Target, all};
+    use crate::install::manifests::{InstallOptions, InstallTarget, all};
     use crate::objects::cron_job::cron_job;
     use crate::objects::daemon_set::daemon_set;
     use crate::objects::job::{JobOptions, job, on_demand_job};
-    use crate::objects::volume_set::{VolumeClass, volume_set};
-    use crate::options::{Controllers, Options};
-    use cluster_api::annotations::placement::Storage;
-    use cluster_api::api_group::Group;
+    use crate::objects::volume_set::{VolumeClaimSettings, volume_stateful_set};
+    use crate::options::{ControllerSet, OperatorOptions};
+    use cluster_api::annotations::placement::StorageMode;
+    use cluster_api::api_group::ApiGroup;
     use cluster_api::resources::{EtcdBackup, EtcdBackupSpec};
     use cluster_api::validation::ValidBackup;
     use cluster_client::cluster_info::ClusterInfo;
-    use cluster_client::node_layout::Access;
+    use cluster_client::node_layout::HostAccess;
     use platform::NodeLayout;
     use platform::Platform;
-    use policy::retention::rules::Policy;
-    use policy::retention::tiers::History;
+    use policy::retention::rules::RetentionLimit;
+    use policy::retention::tiers::TieredRetention;
 
     /// The SELinux level and UID range that the cluster assigns to a namespace.
     const LEVEL: &str = "s0:c26,c5";
@@ -88,7 +88,7 @@ mod tests {
     /// Returns the reasons why an SCC rejects a pod, following openshift/apiserver-library-go:
     /// pkg/securitycontextconstraints (sccmatching, capabilities, seccomp, selinux, user).
     /// OpenShift defaults the fields that a pod leaves unset.
-    fn refusals(scc: &Value, pod: &Value) -> Vec<String> {
+    fn scc_violations(scc: &Value, pod: &Value) -> Vec<String> {
         let mut why = Vec::new();
         let mut check = |allowed: bool, what: &str| {
             if !allowed {
@@ -172,15 +172,19 @@ mod tests {
     }
 
     /// Returns every kind of pod spec, each with a description.
-    fn pods(platform: Platform, layout: NodeLayout, target: Target) -> Vec<(&'static str, Value)> {
-        let options = Options {
+    fn pods(
+        platform: Platform,
+        layout: NodeLayout,
+        target: InstallTarget,
+    ) -> Vec<(&'static str, Value)> {
+        let options = OperatorOptions {
             image: "image:1".into(),
             automated_backup: true,
             identity: "a".into(),
-            controllers: Controllers::all(),
+            controllers: ControllerSet::all(),
             layout: None,
             node_directories: vec!["/etc/audit".into()],
-            storage: Storage::Auto,
+            storage: StorageMode::Auto,
             secure_metrics: true,
             volume_flags: Vec::new(),
             server_flags: Vec::new(),
@@ -192,12 +196,19 @@ mod tests {
             etcd_has_a_user: false,
             namespace: "etcd-lifeboat".into(),
             external: false,
-            api_problems: cluster_client::crd_schema::ApiProblems::default(),
-            group: Group::default(),
+            api_problems: cluster_client::crd_schema::CrdProblems::default(),
+            group: ApiGroup::default(),
         };
-        let valid = ValidBackup::of_servers();
-        let access = Access::new(layout, false, false);
-        let set = daemon_set(&cluster, access, &options, &valid, History::DEFAULT, None);
+        let valid = ValidBackup::for_default_backup();
+        let access = HostAccess::new(layout, false, false);
+        let set = daemon_set(
+            &cluster,
+            access,
+            &options,
+            &valid,
+            TieredRetention::DEFAULT,
+            None,
+        );
         let request = |pvc_name: &str| {
             let spec = EtcdBackupSpec {
                 pvc_name: pvc_name.into(),
@@ -207,22 +218,22 @@ mod tests {
                 access,
                 node: pvc_name.is_empty().then_some("node-1"),
                 origin: "default",
-                policy: Policy::Number(3),
-                group: Group::default(),
+                policy: RetentionLimit::Number(3),
+                group: ApiGroup::default(),
             };
             json!(job(
                 &options,
-                &EtcdBackup::new(Group::default(), "once", spec),
+                &EtcdBackup::new(ApiGroup::default(), "once", spec),
                 &of
             ))
         };
-        let class = VolumeClass {
+        let class = VolumeClaimSettings {
             class: "fast".into(),
             size: "1Gi".into(),
             for_one_pod: true,
         };
-        let policy = Policy::Number(3);
-        let volume = volume_set(&options, "etcd-lifeboat", "node-1", &class, policy, None);
+        let policy = RetentionLimit::Number(3);
+        let volume = volume_stateful_set(&options, "etcd-lifeboat", "node-1", &class, policy, None);
         let cron_job = cron_job(&cluster, &options, "weekly", &valid, None);
         let installed = all(&InstallOptions {
             image: "image:1".into(),
@@ -253,19 +264,18 @@ mod tests {
     }
 
     #[test]
-    fn outside_of_openshifts_own_namespaces_each_pod_is_accepted_by_the_constraint_of_its_account()
-    {
+    fn every_pod_satisfies_its_scc() {
         let constraints = constraints("etcd-lifeboat");
         for (platform, layout, target) in [
             (
                 Platform::OpenShift,
                 NodeLayout::OpenShift,
-                Target::OpenShift,
+                InstallTarget::OpenShift,
             ),
             (
                 Platform::MicroShift,
                 NodeLayout::MicroShift,
-                Target::MicroShift,
+                InstallTarget::MicroShift,
             ),
         ] {
             for (what, pod) in pods(platform, layout, target) {
@@ -275,24 +285,24 @@ mod tests {
                     let users = scc["users"].as_array();
                     users.is_some_and(|users| users.contains(&user))
                 });
-                assert_eq!(refusals(own.unwrap(), &pod), [""; 0], "{what}");
+                assert_eq!(scc_violations(own.unwrap(), &pod), [""; 0], "{what}");
             }
         }
     }
 
     #[test]
-    fn a_pod_that_asks_for_more_is_refused() {
+    fn scc_rejects_extra_privileges() {
         let constraints = constraints("etcd-lifeboat");
         let all = pods(
             Platform::OpenShift,
             NodeLayout::OpenShift,
-            Target::OpenShift,
+            InstallTarget::OpenShift,
         );
         let (_, server) = all.iter().find(|(what, _)| *what == "DaemonSet").unwrap();
-        let refused = refusals(&constraints[1], server);
+        let refused = scc_violations(&constraints[1], server);
         assert_eq!(refused[0], "hostPath");
         let mut other = server.clone();
         other["containers"][0]["securityContext"]["privileged"] = true.into();
-        assert_eq!(refusals(&constraints[0], &other), ["privileged"]);
+        assert_eq!(scc_violations(&constraints[0], &other), ["privileged"]);
     }
 }

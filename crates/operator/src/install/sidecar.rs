@@ -3,30 +3,32 @@
 //! The sidecar must never delay etcd's startup, so it is the last container, has no probes, and its
 //! image is never pulled.
 
-use crate::objects::pod::{field_variable, quantities, restricted, runtime_seccomp};
+use crate::objects::pod::{
+    field_ref_env_var, quantities, restricted_security_context, runtime_seccomp,
+};
 use cluster_api::resources::DEFAULT_BACKUP;
-use cluster_client::names::{REPOSITORY, SERVER_CONTAINER};
+use cluster_client::names::{HOST_BACKUP_DIR, SERVER_CONTAINER};
 use k8s_openapi::api::core::v1::{
     Container, HostPathVolumeSource, ResourceRequirements, SELinuxOptions, Volume, VolumeMount,
 };
 use platform::NodeLayout;
 use serde_json::{Value, json};
 
-const ETCD: &str = "etcd";
+const ETCD_CONTAINER: &str = "etcd";
 const MEMORY_LIMIT: &str = "128Mi";
 
 /// The directory for off-site credentials. It is not a separate volume, because etcd could not
 /// start if it were missing.
-const COPY_CREDENTIALS: &str = "/var/lib/etcd-auto-backup/.sidecar/offsite";
+const OFFSITE_CREDENTIALS_DIR: &str = "/var/lib/etcd-auto-backup/.sidecar/offsite";
 
 /// The reason why the sidecar cannot be added to a manifest.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub struct NotSupported(String);
+pub struct UnsupportedManifest(String);
 
-const VOLUMES: &str = "etcd-lifeboat-";
+const VOLUME_NAME_PREFIX: &str = "etcd-lifeboat-";
 
-struct Directory {
+struct HostDirectory {
     volume: String,
     path: &'static str,
     kind: &'static str,
@@ -35,18 +37,18 @@ struct Directory {
 }
 
 /// Returns the backup directory and the host paths of the static pod layout.
-fn directories() -> Vec<Directory> {
-    let backups = Directory {
-        volume: format!("{VOLUMES}backups"),
-        path: REPOSITORY,
-        kind: NodeLayout::StaticPod.backups_kind(),
+fn directories() -> Vec<HostDirectory> {
+    let backups = HostDirectory {
+        volume: format!("{VOLUME_NAME_PREFIX}backups"),
+        path: HOST_BACKUP_DIR,
+        kind: NodeLayout::StaticPod.backup_volume_type(),
         is_writable: true,
         has_mounts: false,
     };
     let mounts = NodeLayout::StaticPod.mounts().iter();
-    let seen = mounts.map(|mount| Directory {
+    let seen = mounts.map(|mount| HostDirectory {
         volume: format!(
-            "{VOLUMES}{}",
+            "{VOLUME_NAME_PREFIX}{}",
             mount.path.rsplit('/').next().unwrap_or_default()
         ),
         path: mount.path,
@@ -57,7 +59,7 @@ fn directories() -> Vec<Directory> {
     std::iter::once(backups).chain(seen).collect()
 }
 
-fn parts(image: &str) -> (Container, Vec<Volume>) {
+fn container_and_volumes(image: &str) -> (Container, Vec<Volume>) {
     let directories = directories();
     let volumes = directories.iter().map(|directory| Volume {
         name: directory.volume.clone(),
@@ -74,7 +76,7 @@ fn parts(image: &str) -> (Container, Vec<Volume>) {
         mount_propagation: directory.has_mounts.then(|| "HostToContainer".into()),
         ..VolumeMount::default()
     });
-    let mut security = restricted(&[]);
+    let mut security = restricted_security_context(&[]);
     security.run_as_user = Some(0);
     security.seccomp_profile = Some(runtime_seccomp());
     security.se_linux_options = Some(SELinuxOptions {
@@ -90,9 +92,9 @@ fn parts(image: &str) -> (Container, Vec<Volume>) {
             "backup-server".into(),
             format!("--follow-backup={DEFAULT_BACKUP}"),
             "--follow-offsite-target".into(),
-            format!("--offsite-credentials={COPY_CREDENTIALS}"),
+            format!("--offsite-credentials={OFFSITE_CREDENTIALS_DIR}"),
         ]),
-        env: Some(vec![field_variable("NODE_NAME", "spec.nodeName")]),
+        env: Some(vec![field_ref_env_var("NODE_NAME", "spec.nodeName")]),
         resources: Some(ResourceRequirements {
             requests: Some(quantities(&[("cpu", "10m"), ("memory", "32Mi")])),
             limits: Some(quantities(&[("memory", MEMORY_LIMIT)])),
@@ -112,7 +114,7 @@ fn parts(image: &str) -> (Container, Vec<Volume>) {
 /// order.
 #[must_use]
 pub fn kubeadm_patch(image: &str) -> Value {
-    let (container, volumes) = parts(image);
+    let (container, volumes) = container_and_volumes(image);
     let mut patch = vec![json!({"op": "add", "path": "/spec/containers/-", "value": container})];
     patch.extend(
         volumes
@@ -123,8 +125,8 @@ pub fn kubeadm_patch(image: &str) -> Value {
 }
 
 /// Adds the sidecar to etcd's static pod manifest, replacing any existing one.
-pub fn with_sidecar(mut manifest: Value, image: &str) -> Result<Value, NotSupported> {
-    let refused = |why: &str| Err(NotSupported(why.into()));
+pub fn with_sidecar(mut manifest: Value, image: &str) -> Result<Value, UnsupportedManifest> {
+    let refused = |why: &str| Err(UnsupportedManifest(why.into()));
     let text = |path: &str| manifest.pointer(path).and_then(Value::as_str);
     if text("/kind") != Some("Pod") {
         return refused(
@@ -153,10 +155,13 @@ pub fn with_sidecar(mut manifest: Value, image: &str) -> Result<Value, NotSuppor
     };
     let is_named =
         |container: &Value, name: &str| container.get("name").is_some_and(|found| found == name);
-    if !containers.iter().any(|container| is_named(container, ETCD)) {
+    if !containers
+        .iter()
+        .any(|container| is_named(container, ETCD_CONTAINER))
+    {
         return refused("the pod has no container named etcd");
     }
-    let (container, volumes) = parts(image);
+    let (container, volumes) = container_and_volumes(image);
     containers.retain(|container| !is_named(container, SERVER_CONTAINER));
     containers.push(json!(container));
     let Some(spec) = manifest.pointer_mut("/spec").and_then(Value::as_object_mut) else {
@@ -171,7 +176,7 @@ pub fn with_sidecar(mut manifest: Value, image: &str) -> Result<Value, NotSuppor
     };
     kept.retain(|volume| {
         let name = volume.get("name").and_then(Value::as_str);
-        !name.is_some_and(|name| name.starts_with(VOLUMES))
+        !name.is_some_and(|name| name.starts_with(VOLUME_NAME_PREFIX))
     });
     kept.extend(volumes.iter().map(|volume| json!(volume)));
     Ok(manifest)
@@ -195,14 +200,14 @@ mod tests {
     }
 
     #[test]
-    fn the_container_is_last_and_a_second_time_changes_nothing() {
+    fn sidecar_is_added_last_and_idempotently() {
         let once = with_sidecar(etcd(), "lifeboat:1").unwrap();
         let containers = once["spec"]["containers"].as_array().unwrap();
         assert_eq!(containers.len(), 2);
         assert_eq!(containers[0], etcd()["spec"]["containers"][0]);
         let own = &containers[1];
         assert_eq!(own["imagePullPolicy"], "Never");
-        assert!(COPY_CREDENTIALS.starts_with(REPOSITORY));
+        assert!(OFFSITE_CREDENTIALS_DIR.starts_with(HOST_BACKUP_DIR));
         for probe in [
             "livenessProbe",
             "readinessProbe",
@@ -219,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_the_static_pod_of_etcd_is_refused_with_the_reason() {
+    fn unsupported_manifests_are_rejected() {
         let changed = |pointer: &str, value: Value| {
             let mut manifest = etcd();
             *manifest.pointer_mut(pointer).unwrap() = value;

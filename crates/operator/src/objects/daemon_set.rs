@@ -6,14 +6,15 @@ use super::offsite;
 use super::pod::{BackupTarget, backup_pod, layout_affinity};
 use super::retention_flags::retention_flags;
 use super::secure_metrics::{self, SERVER_PORT, add_to};
-use crate::options::Options;
-use cluster_api::annotations::tiered_retention::history_flags;
+use crate::options::OperatorOptions;
+use cluster_api::annotations::tiered_retention::tiered_retention_flags;
 use cluster_api::validation::ValidBackup;
 use cluster_client::cluster_info::ClusterInfo;
 use cluster_client::names::{
-    DAEMON_SET, SERVER_APP, SERVER_CONTAINER, SERVER_CONTAINER_ON_OPENSHIFT, default_namespace,
+    SERVER_APP, SERVER_CONTAINER, SERVER_CONTAINER_ON_OPENSHIFT, SERVER_DAEMON_SET,
+    default_namespace,
 };
-use cluster_client::node_layout::{Access, LABEL};
+use cluster_client::node_layout::{HostAccess, NODE_LAYOUT_LABEL};
 use k8s_openapi::api::apps::v1::{
     DaemonSet, DaemonSetSpec, DaemonSetUpdateStrategy, RollingUpdateDaemonSet,
 };
@@ -22,24 +23,24 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta, 
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use platform::NodeLayout;
 use platform::Platform;
-use policy::retention::tiers::History;
+use policy::retention::tiers::TieredRetention;
 use std::collections::BTreeMap;
 
 /// Returns the DaemonSet name for nodes with this layout label, or for unlabeled nodes.
 pub(crate) fn daemon_set_name(layout: Option<NodeLayout>) -> String {
     match layout {
-        None => DAEMON_SET.into(),
-        Some(layout) => format!("{DAEMON_SET}-{layout}"),
+        None => SERVER_DAEMON_SET.into(),
+        Some(layout) => format!("{SERVER_DAEMON_SET}-{layout}"),
     }
 }
 
 /// Builds the DaemonSet for the nodes that `access` describes.
 pub(crate) fn daemon_set(
     cluster: &ClusterInfo,
-    access: Access,
-    options: &Options,
+    access: HostAccess,
+    options: &OperatorOptions,
     valid: &ValidBackup,
-    history: History,
+    history: TieredRetention,
     owner: Option<&OwnerReference>,
 ) -> DaemonSet {
     let by_label = access.is_labelled.then_some(access.layout);
@@ -49,7 +50,7 @@ pub(crate) fn daemon_set(
         format!("--timezone={}", valid.time_zone),
     ];
     args.extend(retention_flags(valid.policy));
-    args.extend(history_flags(history));
+    args.extend(tiered_retention_flags(history));
     if options.secure_metrics {
         args.extend(secure_metrics::flags(SERVER_PORT));
     }
@@ -73,7 +74,7 @@ pub(crate) fn daemon_set(
     // Selectors are immutable, so the DaemonSet for unlabeled nodes cannot gain a layout label.
     let mut labels = BTreeMap::from([("app".to_string(), SERVER_APP.to_string())]);
     if let Some(layout) = by_label {
-        labels.insert(LABEL.into(), layout.name().into());
+        labels.insert(NODE_LAYOUT_LABEL.into(), layout.name().into());
     }
     DaemonSet {
         metadata: ObjectMeta {
@@ -113,11 +114,11 @@ pub(crate) fn daemon_set(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cluster_client::names::REPOSITORY;
-    use policy::retention::rules::Policy;
+    use cluster_client::names::HOST_BACKUP_DIR;
+    use policy::retention::rules::RetentionLimit;
     use serde_json::{Value, json};
 
-    fn valid(policy: Policy) -> ValidBackup {
+    fn valid(policy: RetentionLimit) -> ValidBackup {
         ValidBackup {
             schedule: "0 */6 * * *".into(),
             time_zone: "Europe/Berlin".into(),
@@ -126,15 +127,15 @@ mod tests {
         }
     }
 
-    fn options() -> Options {
-        Options {
+    fn options() -> OperatorOptions {
+        OperatorOptions {
             image: "image:1".into(),
             automated_backup: true,
             identity: "a".into(),
-            controllers: crate::options::Controllers::all(),
+            controllers: crate::options::ControllerSet::all(),
             layout: None,
             node_directories: vec!["/etc/audit".into()],
-            storage: cluster_api::annotations::placement::Storage::Auto,
+            storage: cluster_api::annotations::placement::StorageMode::Auto,
             secure_metrics: false,
             volume_flags: Vec::new(),
             server_flags: Vec::new(),
@@ -142,35 +143,35 @@ mod tests {
         }
     }
 
-    fn built(layout: NodeLayout, policy: Policy) -> Value {
+    fn build_daemon_set(layout: NodeLayout, policy: RetentionLimit) -> Value {
         let info = ClusterInfo {
             platform: Platform::Kubeadm,
             layout,
             etcd_has_a_user: false,
             namespace: "ns".into(),
             external: false,
-            api_problems: cluster_client::crd_schema::ApiProblems::default(),
-            group: cluster_api::api_group::Group::default(),
+            api_problems: cluster_client::crd_schema::CrdProblems::default(),
+            group: cluster_api::api_group::ApiGroup::default(),
         };
         let set = daemon_set(
             &info,
-            Access::new(layout, false, false),
+            HostAccess::new(layout, false, false),
             &options(),
             &valid(policy),
-            History::DEFAULT,
+            TieredRetention::DEFAULT,
             None,
         );
         serde_json::to_value(set).unwrap()
     }
 
     #[test]
-    fn servers_get_what_the_backup_says() {
+    fn server_args_follow_backup_spec() {
         let args = |policy| {
-            built(NodeLayout::StaticPod, policy)["spec"]["template"]["spec"]["containers"][0]["args"]
+            build_daemon_set(NodeLayout::StaticPod, policy)["spec"]["template"]["spec"]["containers"][0]["args"]
                 .clone()
         };
         assert_eq!(
-            args(Policy::Number(7)),
+            args(RetentionLimit::Number(7)),
             json!([
                 "backup-server",
                 "--schedule=0 */6 * * *",
@@ -182,14 +183,13 @@ mod tests {
             ])
         );
         assert_eq!(
-            args(Policy::SizeBytes(4 << 30))[4],
+            args(RetentionLimit::SizeBytes(4 << 30))[4],
             "--max-size-of-backups-gb=4"
         );
     }
 
     #[test]
-    fn pods_see_no_more_of_the_node_than_they_need_and_have_a_capability_only_where_files_are_others()
-     {
+    fn pods_have_minimal_mounts_and_capabilities() {
         for (layout, paths) in [
             (
                 NodeLayout::OpenShift,
@@ -228,7 +228,7 @@ mod tests {
                 &["/system/secrets/etcd", "/var/lib/etcd"],
             ),
         ] {
-            let set = built(layout, Policy::Number(3));
+            let set = build_daemon_set(layout, RetentionLimit::Number(3));
             let pod = &set["spec"]["template"]["spec"];
             // Lower than etcd's own priority class, so that etcd outlives the backup server.
             assert_eq!(pod["priorityClassName"], "system-cluster-critical");
@@ -252,7 +252,7 @@ mod tests {
             for mount in &mounts {
                 let path = mount["mountPath"].as_str().unwrap_or_default();
                 let writable = mount["readOnly"] != true;
-                assert_eq!(writable, path == REPOSITORY, "{path}");
+                assert_eq!(writable, path == HOST_BACKUP_DIR, "{path}");
                 // Propagation keeps this pod from holding mounts of other pods that the kubelet has
                 // removed.
                 let follows = mount["mountPropagation"] == "HostToContainer";
@@ -260,7 +260,8 @@ mod tests {
                     follows,
                     ["/var/lib/kubelet", "/var/lib/k0s"].contains(&path)
                 );
-                let is_own = [REPOSITORY, "/etc/audit", "/offsite-credentials"].contains(&path);
+                let is_own =
+                    [HOST_BACKUP_DIR, "/etc/audit", "/offsite-credentials"].contains(&path);
                 assert!(is_own || paths.contains(&path), "{path}");
             }
             assert_eq!(mounts.len(), paths.len() + 3);

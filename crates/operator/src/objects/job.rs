@@ -3,21 +3,22 @@
 //! Retention runs in the same container as the backup. With two containers, a failure of one would
 //! make the other appear to have failed too.
 
-use super::pod::{BackupTarget, backup_pod, node_affinity, taints_of_a_node_that_works};
+use super::pod::{BackupTarget, backup_pod, live_node_tolerations, node_affinity};
 use super::retention_flags::retention_flags;
-use crate::options::Options;
-use cluster_api::api_group::Group;
+use crate::options::OperatorOptions;
+use cluster_api::api_group::ApiGroup;
 use cluster_api::resources::EtcdBackup;
 use cluster_client::names::{
-    JOB_APP, JOB_CONTAINER, LABEL_CHARS, NAME_LABEL, NODE_ANNOTATION, REPOSITORY, shortened,
+    HOST_BACKUP_DIR, JOB_APP, JOB_CONTAINER, MAX_LABEL_CHARS, NAME_LABEL, NODE_ANNOTATION,
+    shorten_name,
 };
-use cluster_client::node_layout::Access;
+use cluster_client::node_layout::HostAccess;
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::batch::v1::{Job, JobSpec};
 use k8s_openapi::api::core::v1::{PodSpec, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::{Resource, ResourceExt};
-use policy::retention::rules::Policy;
+use policy::retention::rules::RetentionLimit;
 use std::collections::BTreeMap;
 
 const JOB_TIMEOUT_S: i64 = 900;
@@ -26,24 +27,24 @@ const JOB_MARGIN_S: i64 = 30;
 /// How long to wait for another backup run on the same disk.
 const LOCK_TIMEOUT_S: i64 = 600;
 /// How long a finished on-demand Job is retained so that its log can be read.
-const KEPT_S: i32 = 24 * 3600;
+const ON_DEMAND_JOB_TTL_S: i32 = 24 * 3600;
 
 pub(crate) struct JobOptions<'j> {
     pub(crate) namespace: &'j str,
     /// The API group of the request.
-    pub(crate) group: Group,
-    pub(crate) access: Access,
+    pub(crate) group: ApiGroup,
+    pub(crate) access: HostAccess,
     /// The node to back up; `None` with a PersistentVolumeClaim.
     pub(crate) node: Option<&'j str>,
     pub(crate) origin: &'j str,
-    pub(crate) policy: Policy,
+    pub(crate) policy: RetentionLimit,
 }
 
-pub(crate) fn job(options: &Options, request: &EtcdBackup, of: &JobOptions<'_>) -> Job {
+pub(crate) fn job(options: &OperatorOptions, request: &EtcdBackup, of: &JobOptions<'_>) -> Job {
     let request_name = request.name_any();
     let name = match of.node {
-        Some(node) => shortened(&format!("{request_name}-{node}"), LABEL_CHARS),
-        None => shortened(&request_name, LABEL_CHARS),
+        Some(node) => shorten_name(&format!("{request_name}-{node}"), MAX_LABEL_CHARS),
+        None => shorten_name(&request_name, MAX_LABEL_CHARS),
     };
     let target = match request.spec.pvc_name.as_str() {
         "" => BackupTarget::Node,
@@ -60,11 +61,14 @@ pub(crate) fn job(options: &Options, request: &EtcdBackup, of: &JobOptions<'_>) 
     let mut pod = backup_pod(of.access, options, JOB_CONTAINER, args, target);
     match of.node {
         Some(node) => pod.affinity = Some(node_affinity(node)),
-        None => pod.tolerations = Some(taints_of_a_node_that_works()),
+        None => pod.tolerations = Some(live_node_tolerations()),
     }
     let labels = BTreeMap::from([
         ("app".to_string(), JOB_APP.to_string()),
-        (NAME_LABEL.into(), shortened(&request_name, LABEL_CHARS)),
+        (
+            NAME_LABEL.into(),
+            shorten_name(&request_name, MAX_LABEL_CHARS),
+        ),
     ]);
     let annotations = of
         .node
@@ -81,7 +85,7 @@ pub(crate) fn job(options: &Options, request: &EtcdBackup, of: &JobOptions<'_>) 
         ),
         ..ObjectMeta::default()
     };
-    one_try(metadata, labels, pod)
+    job_without_retries(metadata, labels, pod)
 }
 
 /// Builds an on-demand Job for a node from the pod template of its backup server.
@@ -97,27 +101,31 @@ pub(crate) fn on_demand_job(set: &DaemonSet, node: &str) -> Job {
         container.name = JOB_CONTAINER.into();
         container.args = Some(vec![
             "cluster-backup".into(),
-            format!("--backup-dir={REPOSITORY}"),
+            format!("--backup-dir={HOST_BACKUP_DIR}"),
             format!("--lock-timeout={LOCK_TIMEOUT_S}s"),
             "--type=RetentionNumber".into(),
         ]);
     }
-    let name = shortened(&format!("on-demand-{node}"), LABEL_CHARS - 6);
+    let name = shorten_name(&format!("on-demand-{node}"), MAX_LABEL_CHARS - 6);
     let metadata = ObjectMeta {
         generate_name: Some(format!("{name}-")),
         annotations: Some(BTreeMap::from([(NODE_ANNOTATION.into(), node.into())])),
         ..ObjectMeta::default()
     };
     let labels = BTreeMap::from([("app".to_string(), JOB_APP.to_string())]);
-    let mut job = one_try(metadata, labels, pod);
+    let mut job = job_without_retries(metadata, labels, pod);
     if let Some(spec) = &mut job.spec {
-        spec.ttl_seconds_after_finished = Some(KEPT_S);
+        spec.ttl_seconds_after_finished = Some(ON_DEMAND_JOB_TTL_S);
     }
     job
 }
 
 /// Builds a Job without retries. The user or the CronJob's pod requests a failed backup again.
-fn one_try(metadata: ObjectMeta, labels: BTreeMap<String, String>, mut pod: PodSpec) -> Job {
+fn job_without_retries(
+    metadata: ObjectMeta,
+    labels: BTreeMap<String, String>,
+    mut pod: PodSpec,
+) -> Job {
     pod.restart_policy = Some("Never".into());
     pod.active_deadline_seconds = Some(JOB_TIMEOUT_S);
     Job {

@@ -1,9 +1,9 @@
 //! Builds the scheduling, security and volume settings that the operator's pods share.
 
-use crate::options::Options;
-use cluster_client::names::ROLES;
-use cluster_client::names::{AGENT_ACCOUNT, REPOSITORY};
-use cluster_client::node_layout::{Access, LABEL};
+use crate::options::OperatorOptions;
+use cluster_client::names::CONTROL_PLANE_ROLE_LABELS;
+use cluster_client::names::{AGENT_ACCOUNT, HOST_BACKUP_DIR};
+use cluster_client::node_layout::{HostAccess, NODE_LAYOUT_LABEL};
 use k8s_openapi::api::core::v1::{
     Affinity, Capabilities, Container, EnvVar, EnvVarSource, HostPathVolumeSource, NodeAffinity,
     NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, ObjectFieldSelector,
@@ -33,7 +33,7 @@ pub(crate) enum BackupTarget<'t> {
 impl BackupTarget<'_> {
     pub(crate) fn path(self) -> &'static str {
         match self {
-            BackupTarget::Node => REPOSITORY,
+            BackupTarget::Node => HOST_BACKUP_DIR,
             BackupTarget::Pvc(_) => PVC_MOUNT,
         }
     }
@@ -46,7 +46,7 @@ impl BackupTarget<'_> {
         };
         match self {
             BackupTarget::Node => {
-                volume.host_path = Some(host_path(REPOSITORY, kind));
+                volume.host_path = Some(host_path(HOST_BACKUP_DIR, kind));
             }
             BackupTarget::Pvc(name) => {
                 volume.persistent_volume_claim = Some(PersistentVolumeClaimVolumeSource {
@@ -81,13 +81,13 @@ pub(crate) fn control_plane_affinity() -> Affinity {
 /// Selects control-plane nodes with this layout label, or with none.
 pub(crate) fn layout_affinity(layout: Option<NodeLayout>) -> Affinity {
     role_affinity(&[match layout {
-        None => requirement(LABEL, "DoesNotExist", None),
-        Some(layout) => requirement(LABEL, "In", Some(layout.name())),
+        None => requirement(NODE_LAYOUT_LABEL, "DoesNotExist", None),
+        Some(layout) => requirement(NODE_LAYOUT_LABEL, "In", Some(layout.name())),
     }])
 }
 
 fn role_affinity(more: &[NodeSelectorRequirement]) -> Affinity {
-    let terms = ROLES.iter().map(|role| {
+    let terms = CONTROL_PLANE_ROLE_LABELS.iter().map(|role| {
         let mut expressions = vec![requirement(role, "Exists", None)];
         expressions.extend(more.iter().cloned());
         NodeSelectorTerm {
@@ -99,7 +99,7 @@ fn role_affinity(more: &[NodeSelectorRequirement]) -> Affinity {
 }
 
 /// Returns the security context for reading host files, which under SELinux requires `spc_t`.
-pub(crate) fn reads_files_of_the_node() -> PodSecurityContext {
+pub(crate) fn host_reader_security_context() -> PodSecurityContext {
     PodSecurityContext {
         run_as_user: Some(0),
         seccomp_profile: Some(runtime_seccomp()),
@@ -118,7 +118,7 @@ pub(crate) fn node_affinity(name: &str) -> Affinity {
     }])
 }
 
-pub(crate) fn not_on_node(name: &str) -> Affinity {
+pub(crate) fn exclude_node_affinity(name: &str) -> Affinity {
     required_node_affinity(vec![NodeSelectorTerm {
         match_expressions: None,
         match_fields: Some(vec![requirement("metadata.name", "NotIn", Some(name))]),
@@ -145,7 +145,7 @@ fn required_node_affinity(terms: Vec<NodeSelectorTerm>) -> Affinity {
     }
 }
 
-pub(crate) fn field_variable(name: &str, field_path: &str) -> EnvVar {
+pub(crate) fn field_ref_env_var(name: &str, field_path: &str) -> EnvVar {
     EnvVar {
         name: name.into(),
         value_from: Some(EnvVarSource {
@@ -166,7 +166,7 @@ pub(crate) fn quantities(all: &[(&str, &str)]) -> BTreeMap<String, Quantity> {
 }
 
 /// Returns an unprivileged security context with only these capabilities.
-pub(crate) fn restricted(capabilities: &[&str]) -> SecurityContext {
+pub(crate) fn restricted_security_context(capabilities: &[&str]) -> SecurityContext {
     let added: Vec<String> = capabilities.iter().map(|name| (*name).into()).collect();
     SecurityContext {
         read_only_root_filesystem: Some(true),
@@ -187,12 +187,12 @@ pub(crate) fn runtime_seccomp() -> SeccompProfile {
 }
 
 /// Tolerates every taint, because taints must not stop backups.
-pub(crate) fn every_taint() -> Vec<Toleration> {
-    vec![tolerated(None, None)]
+pub(crate) fn tolerate_all_taints() -> Vec<Toleration> {
+    vec![toleration(None, None)]
 }
 
 /// Tolerates taints with this key and effect. `None` matches any.
-fn tolerated(key: Option<&str>, effect: Option<&str>) -> Toleration {
+fn toleration(key: Option<&str>, effect: Option<&str>) -> Toleration {
     Toleration {
         key: key.map(Into::into),
         operator: Some("Exists".into()),
@@ -203,7 +203,7 @@ fn tolerated(key: Option<&str>, effect: Option<&str>) -> Toleration {
 
 /// Returns tolerations for any control-plane node that is up. On a node that is down, the pod would
 /// wait forever.
-pub(crate) fn taints_of_a_node_that_works() -> Vec<Toleration> {
+pub(crate) fn live_node_tolerations() -> Vec<Toleration> {
     let keys = [
         "node-role.kubernetes.io/control-plane",
         "node-role.kubernetes.io/etcd",
@@ -215,14 +215,16 @@ pub(crate) fn taints_of_a_node_that_works() -> Vec<Toleration> {
         "node.kubernetes.io/pid-pressure",
         "node.kubernetes.io/unschedulable",
     ];
-    keys.map(|key| tolerated(Some(key), None)).into()
+    keys.map(|key| toleration(Some(key), None)).into()
 }
 
 /// Returns tolerations for a pod with a volume. They cover control-plane and not-ready taints, but
 /// not `out-of-service`, which must evict the pod so that its volume can be attached elsewhere.
-pub(crate) fn taints_of_a_node_in_service() -> Vec<Toleration> {
+pub(crate) fn in_service_tolerations() -> Vec<Toleration> {
     let effects = ["NoSchedule", "PreferNoSchedule"];
-    let mut all = effects.map(|effect| tolerated(None, Some(effect))).to_vec();
+    let mut all = effects
+        .map(|effect| toleration(None, Some(effect)))
+        .to_vec();
     let keys = [
         "node-role.kubernetes.io/control-plane",
         "node-role.kubernetes.io/etcd",
@@ -231,14 +233,14 @@ pub(crate) fn taints_of_a_node_in_service() -> Vec<Toleration> {
         "node.kubernetes.io/not-ready",
         "node.kubernetes.io/unreachable",
     ];
-    all.extend(keys.map(|key| tolerated(Some(key), Some("NoExecute"))));
+    all.extend(keys.map(|key| toleration(Some(key), Some("NoExecute"))));
     all
 }
 
 /// Builds a single-container pod that backs up its node's etcd member.
 pub(crate) fn backup_pod(
-    access: Access,
-    options: &Options,
+    access: HostAccess,
+    options: &OperatorOptions,
     container: &str,
     args: Vec<String>,
     target: BackupTarget<'_>,
@@ -259,7 +261,7 @@ pub(crate) fn backup_pod(
             .zip(0..)
             .map(|(path, number)| {
                 Volume {
-                    name: directory_name(number),
+                    name: extra_volume_name(number),
                     // If a node lacks the directory, it is reported as missing from the
                     // control-plane archive.
                     host_path: Some(host_path(path, "")),
@@ -267,7 +269,7 @@ pub(crate) fn backup_pod(
                 }
             }),
     );
-    volumes.push(target.volume(access.layout.backups_kind()));
+    volumes.push(target.volume(access.layout.backup_volume_type()));
     let mut mounts: Vec<_> = access
         .mounts()
         .map(|mount| VolumeMount {
@@ -284,7 +286,7 @@ pub(crate) fn backup_pod(
             .iter()
             .zip(0..)
             .map(|(path, number)| VolumeMount {
-                name: directory_name(number),
+                name: extra_volume_name(number),
                 mount_path: path.clone(),
                 read_only: Some(true),
                 ..VolumeMount::default()
@@ -303,26 +305,26 @@ pub(crate) fn backup_pod(
     PodSpec {
         // A broken pod network must not stop backups.
         host_network: Some(true),
-        tolerations: Some(every_taint()),
+        tolerations: Some(tolerate_all_taints()),
         // This class prevents eviction under disk pressure. With `system-node-critical`, the OOM
         // killer would protect this pod as much as etcd, which must outlive it.
         priority_class_name: Some("system-cluster-critical".into()),
         service_account_name: Some(AGENT_ACCOUNT.into()),
         automount_service_account_token: Some(false),
-        security_context: Some(reads_files_of_the_node()),
+        security_context: Some(host_reader_security_context()),
         affinity: Some(control_plane_affinity()),
         containers: vec![Container {
             name: container.into(),
             image: Some(options.image.clone()),
             args: Some(args),
-            env: Some(vec![field_variable("NODE_NAME", "spec.nodeName")]),
+            env: Some(vec![field_ref_env_var("NODE_NAME", "spec.nodeName")]),
             termination_message_policy: Some("FallbackToLogsOnError".into()),
             resources: Some(ResourceRequirements {
                 requests: Some(quantities(&[("cpu", "10m"), ("memory", "32Mi")])),
                 limits: Some(quantities(&[("memory", MEMORY_LIMIT)])),
                 ..ResourceRequirements::default()
             }),
-            security_context: Some(restricted(capabilities)),
+            security_context: Some(restricted_security_context(capabilities)),
             volume_mounts: Some(mounts),
             ..Container::default()
         }],
@@ -331,6 +333,6 @@ pub(crate) fn backup_pod(
     }
 }
 
-fn directory_name(number: usize) -> String {
+fn extra_volume_name(number: usize) -> String {
     format!("directory-{number}")
 }

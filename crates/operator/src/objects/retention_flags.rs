@@ -1,17 +1,17 @@
 //! Converts a retention policy to command-line flags.
 
-use policy::retention::rules::Policy;
+use policy::retention::rules::RetentionLimit;
 
-pub(crate) fn retention_flags(policy: Policy) -> Vec<String> {
+pub(crate) fn retention_flags(policy: RetentionLimit) -> Vec<String> {
     match policy {
-        Policy::Number(number) => vec![
+        RetentionLimit::Number(number) => vec![
             "--type=RetentionNumber".to_string(),
             format!("--max-number-of-backups={number}"),
         ],
-        Policy::SizeBytes(bytes) => vec![
+        RetentionLimit::SizeBytes(bytes) => vec![
             "--type=RetentionSize".to_string(),
             format!("--max-size-of-backups-gb={}", bytes >> 30),
         ],
-        Policy::None => vec!["--type=None".to_string()],
+        RetentionLimit::None => vec!["--type=None".to_string()],
     }
 }

@@ -1,7 +1,7 @@
 //! Configures a pod to serve metrics over TLS on an additional port.
 
 use super::optional_secret::OptionalSecret;
-use super::pod::field_variable;
+use super::pod::field_ref_env_var;
 use k8s_openapi::api::core::v1::{EnvVar, PodSpec};
 
 pub(crate) const OPERATOR_PORT: u16 = 8443;
@@ -14,7 +14,7 @@ pub(crate) const OPERATOR_PORT: u16 = 8443;
 pub(crate) const SERVER_PORT: u16 = 9079;
 /// The optional Secret with the administrator's certificate.
 pub(crate) const CERTIFICATE_SECRET: &str = "etcd-lifeboat-metrics-tls";
-pub(crate) const ADDRESS_VARIABLE: &str = "POD_IP";
+pub(crate) const POD_IP_VARIABLE: &str = "POD_IP";
 
 pub(crate) const CERTIFICATE: OptionalSecret = OptionalSecret {
     secret: CERTIFICATE_SECRET,
@@ -26,20 +26,20 @@ pub(crate) const CERTIFICATE: OptionalSecret = OptionalSecret {
 /// port stays closed on the node's other addresses.
 pub(crate) fn flags(port: u16) -> [String; 3] {
     [
-        format!("--secure-listen-address=[$({ADDRESS_VARIABLE})]:{port}"),
+        format!("--secure-listen-address=[$({POD_IP_VARIABLE})]:{port}"),
         format!("--tls-cert-file={}/tls.crt", CERTIFICATE.mount),
         format!("--tls-private-key-file={}/tls.key", CERTIFICATE.mount),
     ]
 }
 
-fn variable() -> EnvVar {
-    field_variable(ADDRESS_VARIABLE, "status.podIP")
+fn pod_ip_env_var() -> EnvVar {
+    field_ref_env_var(POD_IP_VARIABLE, "status.podIP")
 }
 
 /// Adds the certificate volume and environment variable that the flags refer to.
 pub(crate) fn add_to(pod: &mut PodSpec) {
     CERTIFICATE.add_to(pod);
     for container in &mut pod.containers {
-        container.env.get_or_insert_default().push(variable());
+        container.env.get_or_insert_default().push(pod_ip_env_var());
     }
 }

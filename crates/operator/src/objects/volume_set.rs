@@ -4,15 +4,15 @@
 //! instead of the removed node's pod.
 
 use super::pod::{
-    host_path_volume, node_affinity, quantities, reads_files_of_the_node, restricted,
-    taints_of_a_node_in_service,
+    host_path_volume, host_reader_security_context, in_service_tolerations, node_affinity,
+    quantities, restricted_security_context,
 };
 use super::retention_flags::retention_flags;
-use crate::options::Options;
+use crate::options::OperatorOptions;
 use cluster_client::names::volume_set_name;
 use cluster_client::names::{
-    AGENT_ACCOUNT, LABEL_CHARS, NODE_ANNOTATION, REPOSITORY, VOLUME, VOLUME_APP, VOLUME_CONTAINER,
-    VOLUME_MOUNT, shortened,
+    AGENT_ACCOUNT, BACKUP_VOLUME, HOST_BACKUP_DIR, MAX_LABEL_CHARS, NODE_ANNOTATION, VOLUME_APP,
+    VOLUME_CONTAINER, VOLUME_MOUNT, shorten_name,
 };
 use k8s_openapi::api::apps::v1::{
     StatefulSet, StatefulSetPersistentVolumeClaimRetentionPolicy, StatefulSetSpec,
@@ -22,12 +22,12 @@ use k8s_openapi::api::core::v1::{
     ResourceRequirements, VolumeMount, VolumeResourceRequirements,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta, OwnerReference};
-use policy::retention::rules::Policy;
+use policy::retention::rules::RetentionLimit;
 use std::collections::BTreeMap;
 
 /// The storage settings for all backup volumes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct VolumeClass {
+pub(crate) struct VolumeClaimSettings {
     pub(crate) class: String,
     pub(crate) size: String,
     /// Whether to use `ReadWriteOncePod`, which only CSI drivers support.
@@ -36,20 +36,20 @@ pub(crate) struct VolumeClass {
 
 /// Returns the name of the PersistentVolumeClaim that a node's StatefulSet creates.
 pub(crate) fn volume_claim_name(node: &str) -> String {
-    format!("{VOLUME}-{}-0", volume_set_name(node))
+    format!("{BACKUP_VOLUME}-{}-0", volume_set_name(node))
 }
 
-pub(crate) fn volume_set(
-    options: &Options,
+pub(crate) fn volume_stateful_set(
+    options: &OperatorOptions,
     namespace: &str,
     node: &str,
-    volume: &VolumeClass,
-    policy: Policy,
+    volume: &VolumeClaimSettings,
+    policy: RetentionLimit,
     owner: Option<&OwnerReference>,
 ) -> StatefulSet {
     let labels = BTreeMap::from([
         ("app".to_string(), VOLUME_APP.to_string()),
-        ("node".into(), shortened(node, LABEL_CHARS)),
+        ("node".into(), shorten_name(node, MAX_LABEL_CHARS)),
     ]);
     let annotations = BTreeMap::from([(NODE_ANNOTATION.to_string(), node.to_string())]);
     let retained = StatefulSetPersistentVolumeClaimRetentionPolicy {
@@ -88,7 +88,7 @@ pub(crate) fn volume_set(
 }
 
 fn claim(
-    volume: &VolumeClass,
+    volume: &VolumeClaimSettings,
     labels: &BTreeMap<String, String>,
     annotations: &BTreeMap<String, String>,
 ) -> PersistentVolumeClaim {
@@ -99,7 +99,7 @@ fn claim(
     };
     PersistentVolumeClaim {
         metadata: ObjectMeta {
-            name: Some(VOLUME.into()),
+            name: Some(BACKUP_VOLUME.into()),
             labels: Some(labels.clone()),
             annotations: Some(annotations.clone()),
             ..ObjectMeta::default()
@@ -117,7 +117,7 @@ fn claim(
     }
 }
 
-fn pod(options: &Options, node: &str, policy: Policy) -> PodSpec {
+fn pod(options: &OperatorOptions, node: &str, policy: RetentionLimit) -> PodSpec {
     let mut args = vec![
         "volume-server".to_string(),
         format!("--node-name={node}"),
@@ -133,12 +133,12 @@ fn pod(options: &Options, node: &str, policy: Policy) -> PodSpec {
     };
     PodSpec {
         host_network: Some(true),
-        tolerations: Some(taints_of_a_node_in_service()),
+        tolerations: Some(in_service_tolerations()),
         priority_class_name: Some("system-cluster-critical".into()),
         service_account_name: Some(AGENT_ACCOUNT.into()),
         // The pod reports its status in the node's `NodeBackup`.
         automount_service_account_token: Some(true),
-        security_context: Some(reads_files_of_the_node()),
+        security_context: Some(host_reader_security_context()),
         affinity: Some(node_affinity(node)),
         containers: vec![Container {
             name: VOLUME_CONTAINER.into(),
@@ -150,15 +150,15 @@ fn pod(options: &Options, node: &str, policy: Policy) -> PodSpec {
                 limits: Some(quantities(&[("memory", "128Mi")])),
                 ..ResourceRequirements::default()
             }),
-            security_context: Some(restricted(&[])),
+            security_context: Some(restricted_security_context(&[])),
             volume_mounts: Some(vec![
-                mount("backups", REPOSITORY, true),
-                mount(VOLUME, VOLUME_MOUNT, false),
+                mount("backups", HOST_BACKUP_DIR, true),
+                mount(BACKUP_VOLUME, VOLUME_MOUNT, false),
             ]),
             ..Container::default()
         }],
         // The backup server creates this directory. Talos's kubelet cannot see it, so set no type.
-        volumes: Some(vec![host_path_volume("backups", REPOSITORY, "")]),
+        volumes: Some(vec![host_path_volume("backups", HOST_BACKUP_DIR, "")]),
         ..PodSpec::default()
     }
 }
@@ -168,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_of_nodes_become_names_of_objects_that_stay_apart() {
+    fn node_names_map_to_distinct_object_names() {
         assert_eq!(volume_set_name("node-1"), "etcd-backup-volume-node-1");
         assert_eq!(
             volume_claim_name("node-1"),

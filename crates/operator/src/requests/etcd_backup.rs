@@ -1,16 +1,16 @@
 //! Creates an `EtcdBackup` and waits for its result, retrying if it is skipped.
 
 use crate::requests::jobs;
-use cluster_api::api_group::Group;
+use cluster_api::api_group::ApiGroup;
 use cluster_api::resources::{BACKUP_ANNOTATION, EtcdBackup, EtcdBackupSpec};
 use cluster_client::api_error_message;
 use cluster_client::api_group::read_group;
 use cluster_client::cluster_info;
 use cluster_client::cluster_info::ClusterInfo;
-use cluster_client::crd_schema::ApiProblems;
+use cluster_client::crd_schema::CrdProblems;
 use cluster_client::names::NODE_ANNOTATION;
-pub use cluster_client::request_result::RequestResult;
-use cluster_client::status::outcome::{Outcome, outcome};
+pub use cluster_client::request_result::BackupRequestResult;
+use cluster_client::status::outcome::{RequestOutcome, current_outcome};
 use cluster_client::watch::backoff::watch_error_message;
 use cluster_client::watch::stream::watch_objects;
 use futures::StreamExt;
@@ -23,14 +23,14 @@ use std::pin::pin;
 use std::time::{Duration, Instant};
 
 /// Delay before the first retry of a skipped request. It doubles with each retry.
-const FIRST_RETRY: Duration = Duration::from_secs(5);
+const INITIAL_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// How long to wait for a status before warning that the operator has not responded.
-const OPERATOR_REACTS_WITHIN: Duration = Duration::from_secs(20);
-const LONGEST_RETRY: Duration = Duration::from_secs(60);
+const OPERATOR_RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// The Job that owns the request.
 #[derive(Debug, Clone)]
-pub struct Owner {
+pub struct OwnerJob {
     /// Name of the Job, which is in the operator's namespace.
     pub name: String,
     /// UID of the Job. The operator deletes the `EtcdBackup` once this Job is gone.
@@ -47,7 +47,7 @@ pub struct RequestOptions {
     pub node: Option<String>,
     /// The PersistentVolumeClaim, or empty for the nodes' local disks.
     pub pvc_name: String,
-    pub owner: Option<Owner>,
+    pub owner: Option<OwnerJob>,
     /// How long to wait for the result, including retries.
     pub timeout: Duration,
 }
@@ -56,19 +56,19 @@ pub async fn run(
     client: Client,
     options: &RequestOptions,
     report: &dyn Fn(&str),
-) -> Result<RequestResult, kube::Error> {
+) -> Result<BackupRequestResult, kube::Error> {
     // A CronJob exists only if this operator owns the CRDs.
     if options.owner.is_none() {
-        match handled_by(&client).await {
-            Handler::ThisOperator => {}
-            Handler::Nobody { problem, .. } if !options.pvc_name.is_empty() => {
+        match detect_handler(&client).await {
+            RequestHandler::ThisOperator => {}
+            RequestHandler::Nobody { problem, .. } if !options.pvc_name.is_empty() => {
                 let message = format!(
                     "cannot back up to a PersistentVolumeClaim: {problem}; omit --pvc-name \
                      to back up to the nodes' local disks"
                 );
-                return Ok(RequestResult::NotCreated { message });
+                return Ok(BackupRequestResult::NotCreated { message });
             }
-            Handler::Nobody { problem, namespace } => {
+            RequestHandler::Nobody { problem, namespace } => {
                 report(&format!("{problem}; creating backup Jobs directly instead"));
                 let only = options.node.as_deref();
                 return jobs::run(&client, &namespace, only, options.timeout, report).await;
@@ -78,30 +78,36 @@ pub async fn run(
     let mut group = read_group(&client).await?;
     // A timeout that overflows the clock means no deadline.
     let deadline = Instant::now().checked_add(options.timeout);
-    let mut delay = FIRST_RETRY;
+    let mut delay = INITIAL_RETRY_DELAY;
     let mut number = 0u32;
     loop {
         number = number.saturating_add(1);
         let requests: Api<EtcdBackup> = Api::all_with(client.clone(), &group);
         let created = requests
-            .create(&PostParams::default(), &request(group, options, number))
+            .create(
+                &PostParams::default(),
+                &build_request(group, options, number),
+            )
             .await?;
         let name = created.name_any();
         report(&format!("created EtcdBackup {name}"));
         let left = deadline.map_or(Duration::MAX, |deadline| {
             deadline.saturating_duration_since(Instant::now())
         });
-        let Ok(ended) =
-            tokio::time::timeout(left, wait_for_end(&client, &mut group, &name, report)).await
+        let Ok(ended) = tokio::time::timeout(
+            left,
+            wait_across_migration(&client, &mut group, &name, report),
+        )
+        .await
         else {
             let message = format!("timed out after {}s", options.timeout.as_secs());
-            return Ok(RequestResult::Failed { name, message });
+            return Ok(BackupRequestResult::Failed { name, message });
         };
         match ended {
-            Some((Outcome::Completed, message)) => {
-                return Ok(RequestResult::Completed { name, message });
+            Some((RequestOutcome::Completed, message)) => {
+                return Ok(BackupRequestResult::Completed { name, message });
             }
-            Some((Outcome::Skipped, message))
+            Some((RequestOutcome::Skipped, message))
                 if deadline.is_none_or(|at| Instant::now() + delay < at) =>
             {
                 report(&format!(
@@ -117,38 +123,38 @@ pub async fn run(
                     ));
                 }
                 tokio::time::sleep(delay).await;
-                delay = (delay * 2).min(LONGEST_RETRY);
+                delay = (delay * 2).min(MAX_RETRY_DELAY);
             }
-            Some((_, message)) => return Ok(RequestResult::Failed { name, message }),
+            Some((_, message)) => return Ok(BackupRequestResult::Failed { name, message }),
             None => {
                 let message = "the EtcdBackup was deleted before it finished".into();
-                return Ok(RequestResult::Failed { name, message });
+                return Ok(BackupRequestResult::Failed { name, message });
             }
         }
     }
 }
 
-enum Handler {
+enum RequestHandler {
     /// Also assumed if the cluster's configuration cannot be read.
     ThisOperator,
     /// The CRD lacks fields that we write.
     Nobody { problem: String, namespace: String },
 }
 
-async fn handled_by(client: &Client) -> Handler {
+async fn detect_handler(client: &Client) -> RequestHandler {
     match cluster_info::read_cluster_info(client).await {
         Ok(ClusterInfo {
-            api_problems: ApiProblems {
+            api_problems: CrdProblems {
                 etcd_backup: Some(problem),
             },
             namespace,
             ..
-        }) => Handler::Nobody { problem, namespace },
-        _ => Handler::ThisOperator,
+        }) => RequestHandler::Nobody { problem, namespace },
+        _ => RequestHandler::ThisOperator,
     }
 }
 
-fn request(group: Group, options: &RequestOptions, number: u32) -> EtcdBackup {
+fn build_request(group: ApiGroup, options: &RequestOptions, number: u32) -> EtcdBackup {
     let spec = EtcdBackupSpec {
         pvc_name: options.pvc_name.clone(),
     };
@@ -182,12 +188,12 @@ fn request(group: Group, options: &RequestOptions, number: u32) -> EtcdBackup {
 
 /// Waits for a request's outcome, even across an API group migration. Returns `None` if the request
 /// was deleted.
-async fn wait_for_end(
+async fn wait_across_migration(
     client: &Client,
-    group: &mut Group,
+    group: &mut ApiGroup,
     name: &str,
     report: &dyn Fn(&str),
-) -> Option<(Outcome, String)> {
+) -> Option<(RequestOutcome, String)> {
     loop {
         let requests = Api::all_with(client.clone(), &*group);
         let ended = wait_for_outcome(&requests, name, report).await;
@@ -203,12 +209,12 @@ async fn wait_for_outcome(
     requests: &Api<EtcdBackup>,
     name: &str,
     report: &dyn Fn(&str),
-) -> Option<(Outcome, String)> {
+) -> Option<(RequestOutcome, String)> {
     let named = watcher::Config::default().fields(&format!("metadata.name={name}"));
     let mut events = watch_objects(requests.clone(), named).boxed();
     let mut listed = false;
     let mut reported = String::new();
-    let mut reaction_timeout = pin!(tokio::time::sleep(OPERATOR_REACTS_WITHIN));
+    let mut reaction_timeout = pin!(tokio::time::sleep(OPERATOR_RESPONSE_TIMEOUT));
     loop {
         let event = tokio::select! {
             event = events.next() => event?,
@@ -248,12 +254,12 @@ async fn wait_for_outcome(
                 continue;
             }
         };
-        match outcome(&request) {
-            Some((Outcome::Pending, condition)) if condition.message != reported => {
+        match current_outcome(&request) {
+            Some((RequestOutcome::Pending, condition)) if condition.message != reported => {
                 report(&condition.message);
                 reported = condition.message;
             }
-            Some((Outcome::Pending, _)) | None => {}
+            Some((RequestOutcome::Pending, _)) | None => {}
             Some((outcome, condition)) => return Some((outcome, condition.message)),
         }
     }

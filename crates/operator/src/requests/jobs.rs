@@ -5,9 +5,9 @@
 use crate::objects::job::on_demand_job;
 use cluster_client::lenient;
 use cluster_client::lenient::Lenient;
-use cluster_client::names::{DAEMON_SET, REPOSITORY, SERVER_APP};
+use cluster_client::names::{HOST_BACKUP_DIR, SERVER_APP, SERVER_DAEMON_SET};
 use cluster_client::pods::problems::pod_problem;
-use cluster_client::request_result::RequestResult;
+use cluster_client::request_result::BackupRequestResult;
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;
@@ -16,7 +16,7 @@ use kube::{Client, ResourceExt};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs a Job on each node with a backup server, or on the node `only`, and waits for the results.
 pub(crate) async fn run(
@@ -25,7 +25,7 @@ pub(crate) async fn run(
     only: Option<&str>,
     timeout: Duration,
     report: &dyn Fn(&str),
-) -> Result<RequestResult, kube::Error> {
+) -> Result<BackupRequestResult, kube::Error> {
     let servers = ListParams::default().labels(&format!("app={SERVER_APP}"));
     let sets: Api<Lenient<DaemonSet>> = Api::namespaced(client.clone(), namespace);
     let (sets, _) = lenient::list(&sets, &servers).await?;
@@ -34,7 +34,7 @@ pub(crate) async fn run(
     let mut nodes: BTreeMap<String, &DaemonSet> = BTreeMap::new();
     for pod in &pods {
         let of = |set: &&DaemonSet| {
-            set.name_any().starts_with(DAEMON_SET)
+            set.name_any().starts_with(SERVER_DAEMON_SET)
                 && pod.owner_references().iter().any(|owner| {
                     owner.controller == Some(true) && Some(&owner.uid) == set.uid().as_ref()
                 })
@@ -53,7 +53,7 @@ pub(crate) async fn run(
             "cannot create a backup Job: no backup server pod found{where_} (namespace \
              {namespace}). Run `kubectl lifeboat status` for details"
         );
-        return Ok(RequestResult::NotCreated { message });
+        return Ok(BackupRequestResult::NotCreated { message });
     }
     let deadline = Instant::now().checked_add(timeout);
     let jobs: Api<Job> = Api::namespaced(client.clone(), namespace);
@@ -71,13 +71,13 @@ pub(crate) async fn run(
             .await?;
         name = created.name_any();
         report(&format!("created Job {name} on node {node}"));
-        if let Err(problem) = wait_for_end(client, namespace, &name, deadline).await? {
+        if let Err(problem) = wait_for_job(client, namespace, &name, deadline).await? {
             failed.push(format!("node {node}: {problem}"));
         }
     }
     let made = nodes.len() - failed.len();
     let message = format!(
-        "backup completed and verified on {made}/{} nodes (stored in {REPOSITORY}){}",
+        "backup completed and verified on {made}/{} nodes (stored in {HOST_BACKUP_DIR}){}",
         nodes.len(),
         failed
             .iter()
@@ -85,9 +85,9 @@ pub(crate) async fn run(
             .collect::<String>()
     );
     Ok(if failed.is_empty() {
-        RequestResult::Completed { name, message }
+        BackupRequestResult::Completed { name, message }
     } else {
-        RequestResult::Failed { name, message }
+        BackupRequestResult::Failed { name, message }
     })
 }
 
@@ -97,7 +97,7 @@ pub(crate) async fn run(
 struct JobFailure(String);
 
 /// Waits for a Job to finish. The inner error explains why it took no backup.
-async fn wait_for_end(
+async fn wait_for_job(
     client: &Client,
     namespace: &str,
     name: &str,
@@ -134,6 +134,6 @@ async fn wait_for_end(
                 None => what,
             })));
         }
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -38,9 +38,9 @@ const ADVICE: [(&str, &str); 19] = [
         "batch/jobs",
         "delete finished Jobs and set ttlSecondsAfterFinished",
     ),
-    ("pods", LATER),
-    ("namespaces", LATER),
-    ("persistentvolumeclaims", LATER),
+    ("pods", NOT_WHILE_FULL),
+    ("namespaces", NOT_WHILE_FULL),
+    ("persistentvolumeclaims", NOT_WHILE_FULL),
     (
         "persistentvolumes",
         "do not delete these; deleting a PersistentVolume can destroy its data",
@@ -54,11 +54,11 @@ const KYVERNO: &str =
     "disable Kyverno reporting and delete these reports (they can be regenerated)";
 const EVENTS: &str =
     "delete these Events (they expire anyway); lower the API server's --event-ttl to retain fewer";
-const LATER: &str = "cannot be deleted while etcd is full";
+const NOT_WHILE_FULL: &str = "cannot be deleted while etcd is full";
 
 /// Returns cleanup advice for a resource that has filled etcd, if there is any.
 #[must_use]
-pub fn advice(resource: &str) -> Option<&'static str> {
+pub fn cleanup_advice(resource: &str) -> Option<&'static str> {
     let mut all = ADVICE.iter();
     let found = all.find(|(begin, _)| match begin.ends_with('/') {
         true => resource.starts_with(begin),
@@ -68,8 +68,8 @@ pub fn advice(resource: &str) -> Option<&'static str> {
 }
 
 /// Returns advice for a resource that is projected to fill etcd.
-pub(super) fn remedy(resource: &str) -> &'static str {
-    let known = advice(resource).filter(|advice| *advice != LATER);
+pub(super) fn growth_advice(resource: &str) -> &'static str {
+    let known = cleanup_advice(resource).filter(|advice| *advice != NOT_WHILE_FULL);
     known.unwrap_or(
         "run `etcd-lifeboat top` to see which client writes these objects, then throttle \
          that client or delete the objects you do not need",

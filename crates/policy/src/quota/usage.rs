@@ -1,14 +1,14 @@
 //! Describes the quota usage in a backup's metadata for the user.
 
-use super::advice::remedy;
+use super::advice::growth_advice;
 use super::thresholds::is_nearly_full;
-use crate::metadata::{ForecastRecord, SpaceRecord};
+use crate::metadata::{QuotaForecast, QuotaUsage};
 use jiff::Timestamp;
 use text::escape::{one_line, size};
 
 /// Returns a warning if etcd is full, nearly full or projected to fill up.
 #[must_use]
-pub fn warning(bytes: u64, space: Option<&SpaceRecord>, now: Timestamp) -> Option<String> {
+pub fn quota_warning(bytes: u64, space: Option<&QuotaUsage>, now: Timestamp) -> Option<String> {
     let space = space?;
     if space.full {
         return Some(
@@ -25,14 +25,17 @@ pub fn warning(bytes: u64, space: Option<&SpaceRecord>, now: Timestamp) -> Optio
             size(quota)
         )
     });
-    let forecast = space.forecast.as_ref().map(|one| foretold(one, now));
+    let forecast = space
+        .forecast
+        .as_ref()
+        .map(|one| describe_forecast(one, now));
     match (nearly_full, forecast) {
         (Some(nearly_full), Some(forecast)) => Some(format!("{nearly_full}. {forecast}")),
         (nearly_full, forecast) => nearly_full.or(forecast),
     }
 }
 
-fn foretold(forecast: &ForecastRecord, now: Timestamp) -> String {
+fn describe_forecast(forecast: &QuotaForecast, now: Timestamp) -> String {
     let within = match days_until(forecast.full_at, now) {
         0 => "within a day".into(),
         1 => "in 1 day".into(),
@@ -42,7 +45,7 @@ fn foretold(forecast: &ForecastRecord, now: Timestamp) -> String {
     let writer = writer.map_or_else(String::new, |name| {
         format!(" written by {}", one_line(name))
     });
-    let mut remedy = remedy(&forecast.resource).chars();
+    let mut remedy = growth_advice(&forecast.resource).chars();
     let capital: String = remedy
         .next()
         .into_iter()
@@ -66,7 +69,7 @@ pub fn days_until(at: Timestamp, now: Timestamp) -> u64 {
 
 /// Describes the database size and quota in a sentence without a final period.
 #[must_use]
-pub fn fullness(bytes: u64, space: Option<&SpaceRecord>) -> String {
+pub fn describe_usage(bytes: u64, space: Option<&QuotaUsage>) -> String {
     let quota = space.and_then(|space| space.quota_bytes);
     let is_smallest = space.is_some_and(|space| space.unknown_quotas == 0);
     let quota = match quota {
@@ -92,14 +95,14 @@ mod tests {
     #[test]
     fn an_unknown_quota_is_never_shown_as_known() {
         let text = |quota_bytes, unknown_quotas| {
-            let space = SpaceRecord {
+            let space = QuotaUsage {
                 full: false,
                 defragmented_bytes: 1 << 20,
                 quota_bytes,
                 unknown_quotas,
                 forecast: None,
             };
-            let text = fullness(2 << 20, Some(&space));
+            let text = describe_usage(2 << 20, Some(&space));
             let end = ". After defragmentation, it would be 1.00 MiB";
             text.strip_suffix(end).unwrap().to_string()
         };
@@ -119,6 +122,6 @@ mod tests {
         for (quota, members) in [(None, 1), (None, 0), (Some(u64::MAX), 1)] {
             assert_eq!(text(quota, members), unknown);
         }
-        assert_eq!(fullness(2 << 20, None), unknown);
+        assert_eq!(describe_usage(2 << 20, None), unknown);
     }
 }

@@ -8,32 +8,32 @@ use std::collections::BTreeMap;
 use text::escape::counted;
 
 /// Caps size-based retention, which would keep thousands of backups that share most of their pages.
-pub const MAX_BY_SIZE: u64 = 200;
+pub const MAX_BACKUPS_BY_SIZE: u64 = 200;
 
 /// The number of previous incarnations whose last backup is retained.
-const FORMER_LIVES: usize = 2;
+const PREVIOUS_INCARNATIONS: usize = 2;
 
 /// Every incarnation's last backup is retained this long. A user searching for the right backup may
 /// restore several, and each restore starts an incarnation.
-const DAYS_OF_ALL: u64 = 7;
+const RECENT_INCARNATION_DAYS: u64 = 7;
 
 /// How long a previous incarnation's last backup is retained, also off-site: 13 months.
-pub const DAYS_OF_FORMER: u64 = 396;
+pub const PREVIOUS_INCARNATION_DAYS: u64 = 396;
 
 /// The number of backups that must agree on an expiry, because a clock can be wrong for a while.
-const WITNESSES: usize = 12;
+const EXPIRY_WITNESSES: usize = 12;
 /// With fewer retained backups than that, this many must have been taken since: one per hour.
-const MADE_SINCE: u64 = DAYS_OF_FORMER * 24;
+const MIN_BACKUPS_BEFORE_EXPIRY: u64 = PREVIOUS_INCARNATION_DAYS * 24;
 
 /// For this long, a just-lost cluster's last backup is protected even when disk space is short.
-const DAYS_NEEDED_MOST: u64 = 1;
+const JUST_LOST_DAYS: u64 = 1;
 
 /// With the default schedule.
-const BACKUPS_A_DAY: u64 = 288;
+const BACKUPS_PER_DAY: u64 = 288;
 
 /// The limit on how many backups are retained.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Policy {
+pub enum RetentionLimit {
     /// Keep this many of the newest backups.
     Number(u64),
     /// Keep the newest backups that fit in this many bytes, and at least one.
@@ -54,7 +54,7 @@ pub struct RecordedIncarnation {
 
 /// The properties of a backup that retention and restore selection use.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Candidate {
+pub struct BackupCandidate {
     pub name: String,
     pub sequence: u64,
     /// The requester: the name of a `Backup`, or `on-demand`.
@@ -75,7 +75,7 @@ pub struct Candidate {
     pub keys: u64,
     /// The Raft index of the last applied entry, if known.
     pub consistent_index: Option<u64>,
-    /// The incarnation number from [`crate::incarnation::set_lives`], if known; 0 is the current
+    /// The incarnation number from [`crate::incarnation::assign_incarnations`], if known; 0 is the current
     /// one.
     pub life: Option<usize>,
     /// Whether the content was verified.
@@ -85,7 +85,7 @@ pub struct Candidate {
     pub disk_bytes: u64,
 }
 
-impl Candidate {
+impl BackupCandidate {
     /// Returns whether nothing was ever written to this etcd. Any incarnation can start that way.
     pub(crate) fn is_empty(&self) -> bool {
         self.revision <= 1
@@ -103,9 +103,9 @@ impl Candidate {
 /// incarnations. An incarnation without one keeps its newest corrupt backup, which is usually
 /// mostly restorable. Corrupt backups and those of unknown incarnation displace no others, and held
 /// ones are ignored. [`crate::incarnation`] limits the number of incarnations.
-pub(crate) fn last_of_lives(candidates: &[Candidate]) -> Vec<&Candidate> {
-    let counts = |one: &&Candidate| !one.held && !one.is_empty();
-    let mut last: BTreeMap<usize, &Candidate> = BTreeMap::new();
+pub(crate) fn last_per_incarnation(candidates: &[BackupCandidate]) -> Vec<&BackupCandidate> {
+    let counts = |one: &&BackupCandidate| !one.held && !one.is_empty();
+    let mut last: BTreeMap<usize, &BackupCandidate> = BTreeMap::new();
     let mut unknown = Vec::new();
     for candidate in candidates.iter().filter(counts) {
         let Some(life) = candidate.life else {
@@ -118,16 +118,17 @@ pub(crate) fn last_of_lives(candidates: &[Candidate]) -> Vec<&Candidate> {
         }
     }
     let newest = candidates.iter().max_by_key(|one| one.order());
-    let has_just_ended =
-        |one: &Candidate| newest.is_some_and(|newest| has_just_ended(one, newest, DAYS_OF_ALL));
+    let has_just_ended = |one: &BackupCandidate| {
+        newest.is_some_and(|newest| ended_within_days(one, newest, RECENT_INCARNATION_DAYS))
+    };
     let (proven, damaged): (Vec<_>, Vec<_>) = last.into_values().partition(|one| one.verified);
     // Also keep the one with the most keys: each attempt to rebuild a cluster starts an
     // incarnation.
     let former = proven.iter().skip(1);
     let most = former.max_by_key(|one| (one.keys, one.order())).copied();
-    let stays = |place: usize, one: &Candidate| {
-        let is_kept = place <= FORMER_LIVES || Some(one) == most;
-        place == 0 || is_kept && !is_long_ago(one, candidates)
+    let stays = |place: usize, one: &BackupCandidate| {
+        let is_kept = place <= PREVIOUS_INCARNATIONS || Some(one) == most;
+        place == 0 || is_kept && !is_incarnation_expired(one, candidates)
     };
     let proven = proven.into_iter().enumerate();
     let proven = proven.filter(|(place, one)| stays(*place, one) || has_just_ended(one));
@@ -137,13 +138,16 @@ pub(crate) fn last_of_lives(candidates: &[Candidate]) -> Vec<&Candidate> {
         unknown.into_iter().partition(|one| one.verified);
     let mut damaged = [damaged, unknown_damaged].concat();
     damaged.sort_by(|one, other| other.order().cmp(&one.order()));
-    damaged.truncate(FORMER_LIVES);
+    damaged.truncate(PREVIOUS_INCARNATIONS);
     proven.chain(damaged).chain(unknown).collect()
 }
 
 /// Returns the second-to-last backup of each retained previous incarnation. The last one can become
 /// corrupt, and cannot be taken again.
-fn spare<'c>(candidates: &'c [Candidate], last: &[&'c Candidate]) -> Vec<&'c Candidate> {
+fn spare_backups<'c>(
+    candidates: &'c [BackupCandidate],
+    last: &[&'c BackupCandidate],
+) -> Vec<&'c BackupCandidate> {
     let newest = candidates.iter().filter(|one| one.verified);
     let running = newest.max_by_key(|one| one.order()).map(|one| one.life);
     let former = last.iter().filter(|one| Some(one.life) != running);
@@ -160,7 +164,7 @@ fn spare<'c>(candidates: &'c [Candidate], last: &[&'c Candidate]) -> Vec<&'c Can
 /// Returns the names of the last verified backups of the retained previous incarnations, newest
 /// first, regardless of holds.
 #[must_use]
-pub fn last_of_former_lives(candidates: &[Candidate]) -> Vec<String> {
+pub fn last_of_previous_incarnations(candidates: &[BackupCandidate]) -> Vec<String> {
     let mut all = candidates.to_vec();
     for one in &mut all {
         one.held = false;
@@ -170,9 +174,10 @@ pub fn last_of_former_lives(candidates: &[Candidate]) -> Vec<String> {
         return Vec::new();
     };
     // An empty etcd shares the incarnation of the data that preceded it.
-    let is_former =
-        |one: &&Candidate| one.life.is_some() && (running.is_empty() || one.life != running.life);
-    let mut last = last_of_lives(&all);
+    let is_former = |one: &&BackupCandidate| {
+        one.life.is_some() && (running.is_empty() || one.life != running.life)
+    };
+    let mut last = last_per_incarnation(&all);
     last.retain(|one| one.verified && is_former(one));
     last.sort_by(|one, other| other.order().cmp(&one.order()));
     last.into_iter().map(|one| one.name.clone()).collect()
@@ -180,7 +185,7 @@ pub fn last_of_former_lives(candidates: &[Candidate]) -> Vec<String> {
 
 /// Returns whether an incarnation ended more than 13 months ago. The start of the next one also
 /// counts as its end, in case the clock was wrong at its last backup.
-fn is_long_ago(last: &Candidate, candidates: &[Candidate]) -> bool {
+fn is_incarnation_expired(last: &BackupCandidate, candidates: &[BackupCandidate]) -> bool {
     let later = candidates.iter().filter(|one| one.order() > last.order());
     let mut later: Vec<_> = later.filter(|one| one.life != last.life).collect();
     later.sort_by(|one, other| other.order().cmp(&one.order()));
@@ -191,18 +196,18 @@ fn is_long_ago(last: &Candidate, candidates: &[Candidate]) -> bool {
     let ended = next.map_or(last.started_at, |next| next.max(last.started_at));
     let newest = later.first().copied();
     // Held and tiered backups, and those of other origins, can be arbitrarily old.
-    let is_usual = |one: &&Candidate| {
+    let is_usual = |one: &&BackupCandidate| {
         !one.held
             && one.history_of.is_none()
             && newest.is_some_and(|newest| (one.life, &one.origin) == (newest.life, &newest.origin))
     };
     later.retain(is_usual);
     let made = newest.map_or(0, |newest| newest.sequence.saturating_sub(last.sequence));
-    let mut witnesses = later.iter().take(WITNESSES);
-    let is_old = |one: &&Candidate| {
-        one.started_at.duration_since(ended).as_hours() > DAYS_OF_FORMER as i64 * 24
+    let mut witnesses = later.iter().take(EXPIRY_WITNESSES);
+    let is_old = |one: &&BackupCandidate| {
+        one.started_at.duration_since(ended).as_hours() > PREVIOUS_INCARNATION_DAYS as i64 * 24
     };
-    (later.len() >= WITNESSES || made >= MADE_SINCE) && witnesses.all(is_old)
+    (later.len() >= EXPIRY_WITNESSES || made >= MIN_BACKUPS_BEFORE_EXPIRY) && witnesses.all(is_old)
 }
 
 /// Returns whether an incarnation ended within `days` before the newest backup.
@@ -210,15 +215,15 @@ fn is_long_ago(last: &Candidate, candidates: &[Candidate]) -> bool {
 /// The number of backups since then counts too, because a cluster can be rebuilt long after its
 /// last backup, the first backups after that are soon removed, and clocks can be wrong. A less
 /// frequent schedule than the default therefore extends the period.
-fn has_just_ended(last: &Candidate, newest: &Candidate, days: u64) -> bool {
+fn ended_within_days(last: &BackupCandidate, newest: &BackupCandidate, days: u64) -> bool {
     let age = newest.started_at.duration_since(last.started_at).abs();
     age.as_hours().unsigned_abs() < days * 24
-        || newest.sequence.saturating_sub(last.sequence) < days * BACKUPS_A_DAY
+        || newest.sequence.saturating_sub(last.sequence) < days * BACKUPS_PER_DAY
 }
 
 /// A backup to remove, and why.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Removal {
+pub struct BackupRemoval {
     pub name: String,
     /// Worded for display.
     pub reason: String,
@@ -236,13 +241,13 @@ pub struct Removal {
 /// `used_by` returns the combined disk usage of backups, which may share space. It is called with
 /// an origin's newest backup, then the two newest, and so on.
 #[must_use]
-pub fn removals(
-    candidates: &[Candidate],
-    policy: Policy,
+pub fn select_removals(
+    candidates: &[BackupCandidate],
+    policy: RetentionLimit,
     origin: Option<&str>,
     mut used_by: impl FnMut(&[&str]) -> u64,
-) -> Vec<Removal> {
-    let mut origins: BTreeMap<&str, Vec<&Candidate>> = BTreeMap::new();
+) -> Vec<BackupRemoval> {
+    let mut origins: BTreeMap<&str, Vec<&BackupCandidate>> = BTreeMap::new();
     for candidate in candidates {
         let is_counted = !candidate.held && candidate.history_of.is_none();
         if is_counted && origin.is_none_or(|origin| origin == candidate.origin) {
@@ -252,9 +257,9 @@ pub fn removals(
                 .push(candidate);
         }
     }
-    let mut last = last_of_lives(candidates);
-    last.extend(spare(candidates, &last));
-    let mut removed: Vec<(&Candidate, Removal)> = Vec::new();
+    let mut last = last_per_incarnation(candidates);
+    last.extend(spare_backups(candidates, &last));
+    let mut removed: Vec<(&BackupCandidate, BackupRemoval)> = Vec::new();
     for mut newest_first in origins.into_values() {
         newest_first.sort_by(|one, other| other.order().cmp(&one.order()));
         let mut kept: Vec<&str> = Vec::new();
@@ -265,11 +270,11 @@ pub fn removals(
                 kept.push(&candidate.name);
                 full = number_kept > 0
                     && match policy {
-                        Policy::Number(number) => number_kept >= number,
-                        Policy::SizeBytes(limit) => {
-                            number_kept >= MAX_BY_SIZE || used_by(&kept) > limit
+                        RetentionLimit::Number(number) => number_kept >= number,
+                        RetentionLimit::SizeBytes(limit) => {
+                            number_kept >= MAX_BACKUPS_BY_SIZE || used_by(&kept) > limit
                         }
-                        Policy::None => false,
+                        RetentionLimit::None => false,
                     };
                 if !full {
                     continue;
@@ -281,11 +286,13 @@ pub fn removals(
             }
             let kept = counted(kept.len(), "newer backup");
             let reason = match policy {
-                Policy::Number(_) => format!("exceeds the retention count ({kept} retained)"),
-                Policy::SizeBytes(limit) => {
+                RetentionLimit::Number(_) => {
+                    format!("exceeds the retention count ({kept} retained)")
+                }
+                RetentionLimit::SizeBytes(limit) => {
                     format!("exceeds the size limit of {limit} bytes ({kept} retained)")
                 }
-                Policy::None => continue,
+                RetentionLimit::None => continue,
             };
             removed.push((candidate, removal(candidate, reason)));
         }
@@ -295,19 +302,22 @@ pub fn removals(
 }
 
 /// Returns all backups of the previous cluster that `name` belongs to, except held ones.
-pub fn forgotten(candidates: &[Candidate], name: &str) -> Result<Vec<Removal>, NotForgotten> {
+pub fn select_to_forget(
+    candidates: &[BackupCandidate],
+    name: &str,
+) -> Result<Vec<BackupRemoval>, ForgetError> {
     let named = candidates.iter().find(|one| one.name == name);
-    let named = named.ok_or(NotForgotten::Unknown)?;
-    let life = named.life.ok_or(NotForgotten::Unreadable)?;
+    let named = named.ok_or(ForgetError::Unknown)?;
+    let life = named.life.ok_or(ForgetError::Unreadable)?;
     let newest = candidates.iter().filter(|one| one.verified);
     let running = newest
         .max_by_key(|one| one.order())
         .and_then(|one| one.life);
     if running.is_none_or(|running| running == life) {
-        return Err(NotForgotten::Running);
+        return Err(ForgetError::Running);
     }
     if named.held {
-        return Err(NotForgotten::Held);
+        return Err(ForgetError::Held);
     }
     let of_life = candidates
         .iter()
@@ -318,7 +328,7 @@ pub fn forgotten(candidates: &[Candidate], name: &str) -> Result<Vec<Removal>, N
 
 /// The reason that `--forget` was refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum NotForgotten {
+pub enum ForgetError {
     #[error(
         "backup not found; --forget expects a backup taken before etcd was reset or restored. Run \
          `etcd-lifeboat list` to find one"
@@ -338,8 +348,8 @@ pub enum NotForgotten {
     Unreadable,
 }
 
-pub(crate) fn removal(candidate: &Candidate, reason: String) -> Removal {
-    Removal {
+pub(crate) fn removal(candidate: &BackupCandidate, reason: String) -> BackupRemoval {
+    BackupRemoval {
         name: candidate.name.clone(),
         reason,
         is_history: candidate.history_of.is_some(),
@@ -354,12 +364,12 @@ pub(crate) fn removal(candidate: &Candidate, reason: String) -> Removal {
 /// newest if possible. `freed_by` returns the space freed by removing backups together, since they
 /// may share space. If not enough can be freed, the error is the most that could be.
 pub fn removals_for_space(
-    candidates: &[Candidate],
+    candidates: &[BackupCandidate],
     shortage_bytes: u64,
     freed_by: impl Fn(&[&str]) -> u64,
-) -> Result<Vec<Removal>, u64> {
-    let last = last_of_lives(candidates);
-    let spare = spare(candidates, &last);
+) -> Result<Vec<BackupRemoval>, u64> {
+    let last = last_per_incarnation(candidates);
+    let spare = spare_backups(candidates, &last);
     let mut removable: Vec<_> = candidates.iter().filter(|one| !one.held).collect();
     removable.sort_by_key(|candidate| {
         let is_history = candidate.history_of.is_some();
@@ -377,10 +387,10 @@ pub fn removals_for_space(
     let lost = last.iter().filter(|one| Some(one.life) != running);
     let lost: Vec<_> = lost.copied().collect();
     let mut most_bytes = 0;
-    for protected in protected(candidates, &last) {
+    for protected in protected_sets(candidates, &last) {
         let removable = removable.iter().filter(|one| !protected.contains(one));
         let removable: Vec<_> = removable.copied().collect();
-        match first_that_free(&removable, shortage_bytes, &freed_by, &lost) {
+        match take_until_freed(&removable, shortage_bytes, &freed_by, &lost) {
             Ok(removals) => return Ok(removals),
             Err(freed_bytes) => most_bytes = freed_bytes,
         }
@@ -391,7 +401,10 @@ pub fn removals_for_space(
 /// Returns alternative sets of backups to protect when space is short, best first. The fallbacks
 /// apply when lost clusters' backups leave no space for a new one: the current cluster then keeps a
 /// single verified backup, and as a last resort the lost clusters keep none.
-fn protected<'c>(candidates: &'c [Candidate], last: &[&'c Candidate]) -> Vec<Vec<&'c Candidate>> {
+fn protected_sets<'c>(
+    candidates: &'c [BackupCandidate],
+    last: &[&'c BackupCandidate],
+) -> Vec<Vec<&'c BackupCandidate>> {
     const USUALLY_KEPT: usize = 2;
     let proven = candidates.iter().filter(|one| one.verified && !one.held);
     let Some(newest) = proven.clone().max_by_key(|one| one.order()) else {
@@ -402,9 +415,9 @@ fn protected<'c>(candidates: &'c [Candidate], last: &[&'c Candidate]) -> Vec<Vec
     let mut running: Vec<_> = proven.filter(|one| one.life == newest.life).collect();
     running.sort_by(|one, other| other.order().cmp(&one.order()));
     running.truncate(USUALLY_KEPT);
-    let is_former = |one: &&Candidate| one.life != newest.life;
+    let is_former = |one: &&BackupCandidate| one.life != newest.life;
     let former = last.iter().copied().filter(is_former);
-    let has_just_ended = |one: &&Candidate| has_just_ended(one, newest, DAYS_NEEDED_MOST);
+    let has_just_ended = |one: &&BackupCandidate| ended_within_days(one, newest, JUST_LOST_DAYS);
     let mut just_lost: Vec<_> = former.filter(has_just_ended).collect();
     just_lost.sort_by(|one, other| other.order().cmp(&one.order()));
     // While the current etcd is empty, this is the data that preceded it.
@@ -423,12 +436,12 @@ fn protected<'c>(candidates: &'c [Candidate], last: &[&'c Candidate]) -> Vec<Vec
 }
 
 /// Returns the shortest prefix of `removable` that frees enough, or else the total that it frees.
-fn first_that_free(
-    removable: &[&Candidate],
+fn take_until_freed(
+    removable: &[&BackupCandidate],
     shortage_bytes: u64,
     freed_by: &impl Fn(&[&str]) -> u64,
-    lost: &[&Candidate],
-) -> Result<Vec<Removal>, u64> {
+    lost: &[&BackupCandidate],
+) -> Result<Vec<BackupRemoval>, u64> {
     let names: Vec<_> = removable.iter().map(|one| one.name.as_str()).collect();
     let most_bytes = freed_by(&names);
     if most_bytes < shortage_bytes {
@@ -448,7 +461,7 @@ fn first_that_free(
             }
             false => "not enough free disk space",
         };
-        removed.push(Removal {
+        removed.push(BackupRemoval {
             disk_bytes: together_bytes.saturating_sub(freed_bytes),
             ..removal(candidate, reason.into())
         });

@@ -10,7 +10,9 @@
 //! The limits apply across all incarnations, which bounds the total. The last backup of each recent
 //! incarnation is retained regardless.
 
-use crate::retention::rules::{Candidate, Policy, Removal, last_of_lives, removal};
+use crate::retention::rules::{
+    BackupCandidate, BackupRemoval, RetentionLimit, last_per_incarnation, removal,
+};
 use jiff::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,18 +24,18 @@ pub const MAX_PERIODS: u64 = 100;
 
 /// The numbers of most recent hours and days whose first backup is retained.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Tiers {
+pub struct RetentionTiers {
     pub hourly: u64,
     pub daily: u64,
 }
 
-impl Tiers {
-    pub const DEFAULT: Tiers = Tiers {
+impl RetentionTiers {
+    pub const DEFAULT: RetentionTiers = RetentionTiers {
         hourly: 24,
         daily: 7,
     };
 
-    pub const NONE: Tiers = Tiers {
+    pub const NONE: RetentionTiers = RetentionTiers {
         hourly: 0,
         daily: 0,
     };
@@ -41,7 +43,7 @@ impl Tiers {
 
 /// The user's settings for tiered retention.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum History {
+pub enum TieredRetention {
     /// Existing tiered backups are retained, and none are added.
     #[default]
     Unchanged,
@@ -52,8 +54,8 @@ pub enum History {
     },
 }
 
-impl History {
-    pub const DEFAULT: History = History::Kept {
+impl TieredRetention {
+    pub const DEFAULT: TieredRetention = TieredRetention::Kept {
         hourly: None,
         daily: None,
     };
@@ -64,41 +66,50 @@ impl History {
     /// and daily backups if backups share pages. Otherwise it keeps only as many daily ones as fit;
     /// the change log connects them, so every hour remains restorable.
     #[must_use]
-    pub fn rules(self, policy: Policy, cost: Cost, has_space: bool) -> Option<Rules> {
-        let History::Kept { hourly, daily } = self else {
+    pub fn rules(
+        self,
+        policy: RetentionLimit,
+        cost: TierCost,
+        has_space: bool,
+    ) -> Option<TierRules> {
+        let TieredRetention::Kept { hourly, daily } = self else {
             return None;
         };
-        let shares_pages = cost == Cost::SharedPages;
+        let shares_pages = cost == TierCost::SharedPages;
         // Unlimited retention also keeps all tiered backups.
-        if policy == Policy::None {
+        if policy == RetentionLimit::None {
             return None;
         }
-        let is_by_number = matches!(policy, Policy::Number(_));
+        let is_by_number = matches!(policy, RetentionLimit::Number(_));
         let usual = if is_by_number {
-            Tiers::DEFAULT
+            RetentionTiers::DEFAULT
         } else {
-            Tiers::NONE
+            RetentionTiers::NONE
         };
-        if self == History::DEFAULT {
+        if self == TieredRetention::DEFAULT {
             let daily = match cost {
-                Cost::SharedPages => usual.daily,
-                Cost::WholeBackups { fitting } => fitting.min(usual.daily),
+                TierCost::SharedPages => usual.daily,
+                TierCost::WholeBackups { fitting } => fitting.min(usual.daily),
             };
-            return Some(Rules {
-                tiers: Tiers { daily, ..usual },
+            return Some(TierRules {
+                tiers: RetentionTiers { daily, ..usual },
                 added: match (has_space, shares_pages) {
-                    (false, _) => Tiers::NONE,
+                    (false, _) => RetentionTiers::NONE,
                     (true, true) => usual,
-                    (true, false) => Tiers { hourly: 0, daily },
+                    (true, false) => RetentionTiers { hourly: 0, daily },
                 },
             });
         }
-        let usual = if shares_pages { usual } else { Tiers::NONE };
-        let tiers = Tiers {
+        let usual = if shares_pages {
+            usual
+        } else {
+            RetentionTiers::NONE
+        };
+        let tiers = RetentionTiers {
             hourly: hourly.unwrap_or(usual.hourly),
             daily: daily.unwrap_or(usual.daily),
         };
-        Some(Rules {
+        Some(TierRules {
             tiers,
             added: tiers,
         })
@@ -107,7 +118,7 @@ impl History {
 
 /// The disk cost of one tiered backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Cost {
+pub enum TierCost {
     /// Only its changed pages.
     SharedPages,
     /// Its full size. `fitting` backups fit in the share of the disk that the tiers may use.
@@ -116,56 +127,56 @@ pub enum Cost {
 
 /// The effective rules for tiered retention.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Rules {
+pub struct TierRules {
     /// The tiers to retain.
-    pub tiers: Tiers,
+    pub tiers: RetentionTiers,
     /// The tiers into which backups are promoted. Existing backups may exceed these, until a backup
     /// run needs their space.
-    pub added: Tiers,
+    pub added: RetentionTiers,
 }
 
 /// The complete retention settings: a limit for recent backups, and the tiers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Keep {
-    pub policy: Policy,
-    pub history: History,
+pub struct RetentionConfig {
+    pub policy: RetentionLimit,
+    pub history: TieredRetention,
 }
 
-impl Keep {
+impl RetentionConfig {
     /// Applies `policy` and leaves tiered backups unchanged.
     #[must_use]
-    pub fn newest(policy: Policy) -> Self {
-        Keep {
+    pub fn without_tiers(policy: RetentionLimit) -> Self {
+        RetentionConfig {
             policy,
-            history: History::Unchanged,
+            history: TieredRetention::Unchanged,
         }
     }
 }
 
 #[must_use]
-pub fn history_origin(origin: &str) -> String {
+pub fn tiered_origin(origin: &str) -> String {
     format!("{origin}-history")
 }
 
 /// The backups to remove, and those to promote to tiered retention instead.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Decision {
-    pub removals: Vec<Removal>,
+pub struct RetentionDecision {
+    pub removals: Vec<BackupRemoval>,
     /// The names of the backups to promote.
     pub taken_over: Vec<String>,
 }
 
 /// Decides which of `removals` to promote instead, and which tiered backups have expired.
 #[must_use]
-pub fn decide(
-    candidates: &[Candidate],
-    removals: Vec<Removal>,
+pub fn apply_tiers(
+    candidates: &[BackupCandidate],
+    removals: Vec<BackupRemoval>,
     origin: &str,
-    rules: Rules,
-) -> Decision {
-    let added = wanted(candidates, origin, rules.added);
-    let wanted = wanted(candidates, origin, rules.tiers);
-    let mut decision = Decision::default();
+    rules: TierRules,
+) -> RetentionDecision {
+    let added = tier_members(candidates, origin, rules.added);
+    let wanted = tier_members(candidates, origin, rules.tiers);
+    let mut decision = RetentionDecision::default();
     for removal in removals {
         if added.contains(removal.name.as_str()) {
             decision.taken_over.push(removal.name)
@@ -173,23 +184,23 @@ pub fn decide(
             decision.removals.push(removal)
         }
     }
-    let last = last_of_lives(candidates);
+    let last = last_per_incarnation(candidates);
     let history = candidates.iter().filter(|candidate| {
         let is_own = candidate.history_of.as_deref() == Some(origin);
         is_own && !candidate.held && !last.contains(candidate)
     });
     let (young, old): (Vec<_>, Vec<_>) =
         history.partition(|candidate| wanted.contains(candidate.name.as_str()));
-    let Tiers { hourly, daily } = rules.tiers;
+    let RetentionTiers { hourly, daily } = rules.tiers;
     let reason = match rules.tiers {
-        Tiers::NONE => "hourly and daily retention is disabled".to_string(),
+        RetentionTiers::NONE => "hourly and daily retention is disabled".to_string(),
         _ => format!("exceeds the retention limits ({hourly} hourly, {daily} daily)"),
     };
     let old = old.into_iter().map(|old| removal(old, reason.clone()));
     decision.removals.extend(old);
     // Tiers that still receive backups displace their old ones. The others expire by age.
-    let is_leaving = |one: &&Candidate| {
-        !added.contains(one.name.as_str()) && is_past(one, candidates, rules.tiers)
+    let is_leaving = |one: &&BackupCandidate| {
+        !added.contains(one.name.as_str()) && is_older_than_tiers(one, candidates, rules.tiers)
     };
     let leaving = young.into_iter().filter(is_leaving);
     let oldest = leaving.min_by_key(|candidate| candidate.order());
@@ -204,7 +215,11 @@ pub fn decide(
 }
 
 /// Returns whether a backup is older than all retained hours and days.
-fn is_past(old: &Candidate, candidates: &[Candidate], tiers: Tiers) -> bool {
+fn is_older_than_tiers(
+    old: &BackupCandidate,
+    candidates: &[BackupCandidate],
+    tiers: RetentionTiers,
+) -> bool {
     let (hourly, daily) = (tiers.hourly as i64, tiers.daily as i64);
     let kept_s = (hourly * SECONDS_PER_HOUR).max(daily * SECONDS_PER_DAY);
     let newest = candidates.iter().max_by_key(|candidate| candidate.order());
@@ -213,8 +228,12 @@ fn is_past(old: &Candidate, candidates: &[Candidate], tiers: Tiers) -> bool {
 
 /// Returns the first backup of each retained hour and day. A corrupt tiered backup keeps its slot,
 /// because a later backup may repair it; meanwhile an intact one is retained too.
-fn wanted<'c>(candidates: &'c [Candidate], origin: &str, tiers: Tiers) -> BTreeSet<&'c str> {
-    let is_own = |candidate: &&Candidate| {
+fn tier_members<'c>(
+    candidates: &'c [BackupCandidate],
+    origin: &str,
+    tiers: RetentionTiers,
+) -> BTreeSet<&'c str> {
+    let is_own = |candidate: &&BackupCandidate| {
         !candidate.held
             && match &candidate.history_of {
                 Some(of) => of == origin,
@@ -224,14 +243,17 @@ fn wanted<'c>(candidates: &'c [Candidate], origin: &str, tiers: Tiers) -> BTreeS
     let own = || candidates.iter().filter(is_own);
     let whole = own().filter(|candidate| candidate.verified);
     let all = own().filter(|candidate| candidate.verified || candidate.history_of.is_some());
-    let mut wanted = firsts(whole.collect(), tiers);
-    wanted.extend(firsts(all.collect(), tiers));
+    let mut wanted = first_per_period(whole.collect(), tiers);
+    wanted.extend(first_per_period(all.collect(), tiers));
     wanted
 }
 
 /// Returns each incarnation's first backup in each retained period, because the change log can only
 /// roll forward within an incarnation. Several restores in one night displace no earlier days.
-fn firsts(mut newest_first: Vec<&Candidate>, tiers: Tiers) -> BTreeSet<&str> {
+fn first_per_period(
+    mut newest_first: Vec<&BackupCandidate>,
+    tiers: RetentionTiers,
+) -> BTreeSet<&str> {
     newest_first.sort_by(|one, other| other.order().cmp(&one.order()));
     let mut wanted = BTreeSet::new();
     for (seconds, number) in [

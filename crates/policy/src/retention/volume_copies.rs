@@ -1,18 +1,18 @@
 //! Decides which backups to copy to a volume, and which copies to remove to free space there.
 
-use crate::metadata::{Level, Record};
-use crate::retention::rules::{Candidate, Removal, removals_for_space};
+use crate::metadata::{BackupMetadata, Level};
+use crate::retention::rules::{BackupCandidate, BackupRemoval, removals_for_space};
 
 /// A backup on the node or on the volume. A copy has the name and metadata of its original.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Listed<'l> {
+pub struct ListedBackup<'l> {
     pub name: &'l str,
-    pub record: &'l Record,
+    pub record: &'l BackupMetadata,
 }
 
-impl Listed<'_> {
+impl ListedBackup<'_> {
     /// Also compares checksums, because a quickly recreated repository can reuse a name.
-    fn is_copy_of(&self, other: &Listed<'_>) -> bool {
+    fn is_copy_of(&self, other: &ListedBackup<'_>) -> bool {
         self.name == other.name && self.record.sha256 == other.record.sha256
     }
 
@@ -28,8 +28,11 @@ impl Listed<'_> {
 /// `backups` must be in repository order, newest first. Timestamps are ignored, because the node's
 /// clock may have been wrong.
 #[must_use]
-pub fn to_copy<'b>(backups: &[Listed<'b>], copies: &[Listed<'_>]) -> Vec<Listed<'b>> {
-    let has_copy = |backup: &Listed<'_>| copies.iter().any(|copy| copy.is_copy_of(backup));
+pub fn select_to_copy<'b>(
+    backups: &[ListedBackup<'b>],
+    copies: &[ListedBackup<'_>],
+) -> Vec<ListedBackup<'b>> {
+    let has_copy = |backup: &ListedBackup<'_>| copies.iter().any(|copy| copy.is_copy_of(backup));
     let newer = backups.iter().take_while(|backup| !has_copy(backup));
     let mut new: Vec<_> = newer.filter(|backup| backup.is_wanted()).copied().collect();
     new.reverse();
@@ -39,7 +42,11 @@ pub fn to_copy<'b>(backups: &[Listed<'b>], copies: &[Listed<'_>]) -> Vec<Listed<
 /// Selects just enough of the oldest copies to make `needed_bytes` available. Selects none if that
 /// is impossible, because removing them would gain nothing.
 #[must_use]
-pub fn removals_for_copy(copies: &[Candidate], needed_bytes: u64, free_bytes: u64) -> Vec<Removal> {
+pub fn removals_for_copy(
+    copies: &[BackupCandidate],
+    needed_bytes: u64,
+    free_bytes: u64,
+) -> Vec<BackupRemoval> {
     let shortage_bytes = needed_bytes.saturating_sub(free_bytes);
     if shortage_bytes == 0 {
         return Vec::new();
@@ -62,24 +69,25 @@ mod tests {
     const RECORD: &[u8] = include_bytes!("../../tests/records/version-1.json");
 
     /// Returns the metadata of a verified backup whose checksum is `data`.
-    fn record(data: &str) -> Record {
-        let mut record = Record::from_json(RECORD).unwrap();
+    fn record(data: &str) -> BackupMetadata {
+        let mut record = BackupMetadata::from_json(RECORD).unwrap();
         record.sha256 = [("snapshot".into(), data.into())].into();
         record
     }
 
-    fn listed<'l>(all: &'l [(&'l str, Record)]) -> Vec<Listed<'l>> {
+    fn listed<'l>(all: &'l [(&'l str, BackupMetadata)]) -> Vec<ListedBackup<'l>> {
         let all = all.iter();
-        all.map(|(name, record)| Listed { name, record }).collect()
+        all.map(|(name, record)| ListedBackup { name, record })
+            .collect()
     }
 
-    fn names(backups: &[(&str, Record)], copies: &[(&str, Record)]) -> Vec<String> {
-        let chosen = to_copy(&listed(backups), &listed(copies));
+    fn names(backups: &[(&str, BackupMetadata)], copies: &[(&str, BackupMetadata)]) -> Vec<String> {
+        let chosen = select_to_copy(&listed(backups), &listed(copies));
         chosen.iter().map(|chosen| chosen.name.into()).collect()
     }
 
     #[test]
-    fn each_proven_backup_is_copied_once_and_the_oldest_first() {
+    fn verified_backups_are_copied_once_oldest_first() {
         let mut damaged = record("3");
         damaged.verified.clear();
         let mut history = record("2");
@@ -99,16 +107,16 @@ mod tests {
     }
 
     #[test]
-    fn a_new_backup_with_the_name_of_an_old_copy_is_copied() {
+    fn reused_name_is_copied_again() {
         let backups = [("2", record("new"))];
         assert_eq!(names(&backups, &[("2", record("old"))]), ["2"]);
     }
 
     #[test]
-    fn the_oldest_copies_make_room_and_none_is_lost_if_that_is_not_enough() {
+    fn oldest_copies_are_removed_only_if_sufficient() {
         let record = record("");
         let copies: Vec<_> = (1..=4)
-            .map(|sequence| Candidate {
+            .map(|sequence| BackupCandidate {
                 name: sequence.to_string(),
                 sequence,
                 origin: record.origin.clone(),

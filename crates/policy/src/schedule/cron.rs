@@ -21,14 +21,14 @@ const STAR: u64 = 1 << 63;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Schedule {
     /// At the times that match the five fields.
-    Fields(Fields),
+    Fields(CronFields),
     /// At every multiple of a period since the epoch, so that the times are the same on all nodes.
     Every(Duration),
 }
 
 /// The five cron fields, as bit sets of the matching values.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Fields {
+pub struct CronFields {
     minute: u64,
     hour: u64,
     day_of_month: u64,
@@ -48,32 +48,32 @@ pub struct ScheduleError {
 #[error("{0}")]
 struct InvalidField(String);
 
-struct Bounds {
+struct FieldBounds {
     name: &'static str,
     min: u32,
     max: u32,
     names: &'static [&'static str],
 }
 
-const MINUTE: Bounds = Bounds {
+const MINUTE: FieldBounds = FieldBounds {
     name: "minute",
     min: 0,
     max: 59,
     names: &[],
 };
-const HOUR: Bounds = Bounds {
+const HOUR: FieldBounds = FieldBounds {
     name: "hour",
     min: 0,
     max: 23,
     names: &[],
 };
-const DAY_OF_MONTH: Bounds = Bounds {
+const DAY_OF_MONTH: FieldBounds = FieldBounds {
     name: "day of month",
     min: 1,
     max: 31,
     names: &[],
 };
-const MONTH: Bounds = Bounds {
+const MONTH: FieldBounds = FieldBounds {
     name: "month",
     min: 1,
     max: 12,
@@ -81,7 +81,7 @@ const MONTH: Bounds = Bounds {
         "jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec",
     ],
 };
-const DAY_OF_WEEK: Bounds = Bounds {
+const DAY_OF_WEEK: FieldBounds = FieldBounds {
     name: "day of week",
     min: 0,
     max: 6,
@@ -103,7 +103,7 @@ impl Schedule {
             ));
         }
         if let Some(period) = text.strip_prefix("@every ") {
-            let period = go_duration(period).ok_or_else(|| {
+            let period = parse_go_duration(period).ok_or_else(|| {
                 error(format!(
                     "{period:?} is not a valid duration (examples: 90s, 15m, 1h30m)"
                 ))
@@ -136,11 +136,11 @@ impl Schedule {
                 parts.len()
             )));
         };
-        let field = |text: &str, bounds: &Bounds| {
-            bits_of_field(text, bounds)
+        let field = |text: &str, bounds: &FieldBounds| {
+            parse_field(text, bounds)
                 .map_err(|problem| error(format!("{} {text:?}: {problem}", bounds.name)))
         };
-        Ok(Schedule::Fields(Fields {
+        Ok(Schedule::Fields(CronFields {
             minute: field(minute, &MINUTE)?,
             hour: field(hour, &HOUR)?,
             day_of_month: field(day_of_month, &DAY_OF_MONTH)?,
@@ -207,7 +207,7 @@ impl Schedule {
 
 /// Returns a warning if a valid schedule probably does not do what its author intended.
 #[must_use]
-pub fn unexpected(schedule: &str) -> Option<String> {
+pub fn surprising_schedule_warning(schedule: &str) -> Option<String> {
     let fields: Vec<_> = schedule.split_whitespace().collect();
     let [minute, hour, day_of_month, _, day_of_week] = fields.as_slice() else {
         return None;
@@ -246,16 +246,16 @@ pub fn unexpected(schedule: &str) -> Option<String> {
 }
 
 /// Parses a comma-separated list of ranges.
-fn bits_of_field(field: &str, bounds: &Bounds) -> Result<u64, InvalidField> {
+fn parse_field(field: &str, bounds: &FieldBounds) -> Result<u64, InvalidField> {
     // Empty parts are skipped, as robfig does.
     field
         .split(',')
         .filter(|part| !part.is_empty())
-        .try_fold(0, |bits, part| Ok(bits | bits_of_range(part, bounds)?))
+        .try_fold(0, |bits, part| Ok(bits | parse_range(part, bounds)?))
 }
 
 /// Parses `*`, `5` or `5-9`, each with an optional step.
-fn bits_of_range(part: &str, bounds: &Bounds) -> Result<u64, InvalidField> {
+fn parse_range(part: &str, bounds: &FieldBounds) -> Result<u64, InvalidField> {
     let (range, step) = match part.split('/').collect::<Vec<_>>().as_slice() {
         [range] => (*range, None),
         [range, step] => (*range, Some(number(step)?)),
@@ -295,7 +295,7 @@ fn bits_of_range(part: &str, bounds: &Bounds) -> Result<u64, InvalidField> {
         }
     }
     let step = step.unwrap_or(1);
-    let Bounds { min, max, .. } = *bounds;
+    let FieldBounds { min, max, .. } = *bounds;
     if start < min || end > max {
         let hint = if bounds.name == DAY_OF_WEEK.name && end == 7 {
             " (Sunday is 0)"
@@ -320,7 +320,7 @@ fn bits_of_range(part: &str, bounds: &Bounds) -> Result<u64, InvalidField> {
     Ok(bits | star)
 }
 
-fn number_or_name(text: &str, bounds: &Bounds) -> Result<u32, InvalidField> {
+fn number_or_name(text: &str, bounds: &FieldBounds) -> Result<u32, InvalidField> {
     let lower = text.to_ascii_lowercase();
     match (bounds.min..)
         .zip(bounds.names)
@@ -337,7 +337,7 @@ fn number(text: &str) -> Result<u32, InvalidField> {
 }
 
 /// Parses a Go duration, such as `1h30m` or `1.5h`.
-fn go_duration(text: &str) -> Option<Duration> {
+fn parse_go_duration(text: &str) -> Option<Duration> {
     let text = text.strip_prefix('+').unwrap_or(text);
     if text == "0" {
         return Some(Duration::ZERO);
@@ -371,12 +371,12 @@ fn go_duration(text: &str) -> Option<Duration> {
 }
 
 /// A time in robfig's search: seconds since the epoch, in a time zone.
-struct Local<'z> {
+struct ZonedSecond<'z> {
     second: i64,
     zone: &'z TimeZone,
 }
 
-impl Local<'_> {
+impl ZonedSecond<'_> {
     fn offset_s(&self, second: i64) -> Option<i64> {
         let offset = self.zone.to_offset(Timestamp::from_second(second).ok()?);
         Some(i64::from(offset.seconds()))
@@ -400,9 +400,9 @@ impl Local<'_> {
     }
 }
 
-impl Fields {
+impl CronFields {
     fn next_after(&self, after: i64, zone: &TimeZone) -> Option<Timestamp> {
-        let mut at = Local {
+        let mut at = ZonedSecond {
             second: after + 1,
             zone,
         };
@@ -419,7 +419,7 @@ impl Fields {
             if now.year() > year_limit {
                 return None;
             }
-            while !has(self.month, now.month()) {
+            while !has_bit(self.month, now.month()) {
                 step()?;
                 if !started {
                     started = true;
@@ -460,7 +460,7 @@ impl Fields {
                     continue 'wrap;
                 }
             }
-            while !has(self.hour, now.hour()) {
+            while !has_bit(self.hour, now.hour()) {
                 step()?;
                 if !started {
                     started = true;
@@ -472,7 +472,7 @@ impl Fields {
                     continue 'wrap;
                 }
             }
-            while !has(self.minute, now.minute()) {
+            while !has_bit(self.minute, now.minute()) {
                 step()?;
                 if !started {
                     started = true;
@@ -499,8 +499,8 @@ impl Fields {
 
     /// Requires both day fields to match if either is a star, and otherwise only one.
     fn day_matches(&self, date: Date) -> bool {
-        let month = has(self.day_of_month, date.day());
-        let week = has(self.day_of_week, date.weekday().to_sunday_zero_offset());
+        let month = has_bit(self.day_of_month, date.day());
+        let week = has_bit(self.day_of_week, date.weekday().to_sunday_zero_offset());
         if self.day_of_month & STAR != 0 || self.day_of_week & STAR != 0 {
             month && week
         } else {
@@ -509,7 +509,7 @@ impl Fields {
     }
 }
 
-fn has(bits: u64, number: i8) -> bool {
+fn has_bit(bits: u64, number: i8) -> bool {
     u32::try_from(number).is_ok_and(|number| bits & 1 << number != 0)
 }
 
@@ -522,7 +522,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_schedule_that_does_not_do_what_people_mean_is_explained() {
+    fn surprising_schedules_are_explained() {
         for (schedule, told) in [
             (
                 "*/90 * * * *",
@@ -537,7 +537,7 @@ mod tests {
             ("0 3 1-7 * mon", "not only when both do"),
         ] {
             assert!(Schedule::parse(schedule).is_ok());
-            let found = unexpected(schedule).unwrap();
+            let found = surprising_schedule_warning(schedule).unwrap();
             assert!(found.contains(told), "{found}");
         }
         for schedule in [
@@ -552,7 +552,7 @@ mod tests {
             "",
             "*/0 * * * *",
         ] {
-            assert_eq!(unexpected(schedule), None, "{schedule}");
+            assert_eq!(surprising_schedule_warning(schedule), None, "{schedule}");
         }
     }
 
@@ -566,16 +566,16 @@ mod tests {
             ("0", 0.0),
             (".5m", 30.0),
         ] {
-            let read = go_duration(text).unwrap().as_secs_f64();
+            let read = parse_go_duration(text).unwrap().as_secs_f64();
             assert!((read - seconds).abs() < 1e-6, "{text}: {read}");
         }
         for text in ["", "5", "x", "5x", "-5s", "s", "1h 5m", "1.2.3s"] {
-            assert_eq!(go_duration(text), None, "{text}");
+            assert_eq!(parse_go_duration(text), None, "{text}");
         }
     }
 
     #[test]
-    fn every_is_on_a_grid_that_all_nodes_share() {
+    fn every_is_aligned_to_the_epoch() {
         let schedule = Schedule::parse("@every 90s").unwrap();
         let next = |second| {
             schedule

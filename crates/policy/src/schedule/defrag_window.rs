@@ -4,13 +4,13 @@ use jiff::civil::Time;
 use std::fmt;
 use std::str::FromStr;
 
-const MINUTES_OF_DAY: u16 = 24 * 60;
+const MINUTES_PER_DAY: u16 = 24 * 60;
 /// Each member is assigned its own minutes, and the window must include some for all.
 const MIN_MINUTES: u16 = 30;
 
 /// A daily time range, such as `22:00-04:00`. The end is exclusive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Window {
+pub struct DefragWindow {
     from: u16,
     to: u16,
 }
@@ -20,9 +20,9 @@ pub struct Window {
     "{0:?} is not a valid maintenance window; expected start and end times at least 30 \
      minutes apart, such as 02:00-05:00"
 )]
-pub struct NotAWindow(String);
+pub struct ParseWindowError(String);
 
-impl Window {
+impl DefragWindow {
     #[must_use]
     pub fn contains(self, time: Time) -> bool {
         let minute =
@@ -34,10 +34,10 @@ impl Window {
     }
 }
 
-impl FromStr for Window {
-    type Err = NotAWindow;
+impl FromStr for DefragWindow {
+    type Err = ParseWindowError;
 
-    fn from_str(text: &str) -> Result<Self, NotAWindow> {
+    fn from_str(text: &str) -> Result<Self, ParseWindowError> {
         let minute = |text: &str| {
             let (hour, minute) = text.trim().split_once(':')?;
             let is_number = |part: &str| {
@@ -48,23 +48,23 @@ impl FromStr for Window {
             }
             let (hour, minute) = (hour.parse::<u16>().ok()?, minute.parse::<u16>().ok()?);
             let all = hour * 60 + minute;
-            (minute < 60 && all <= MINUTES_OF_DAY).then_some(all)
+            (minute < 60 && all <= MINUTES_PER_DAY).then_some(all)
         };
         let window = || {
             let (from, to) = text.trim().split_once(['-', '–'])?;
             let (from, to) = (minute(from)?, minute(to)?);
-            let minutes = (MINUTES_OF_DAY + to - from) % MINUTES_OF_DAY;
-            let is_day = (from, to) == (0, MINUTES_OF_DAY);
+            let minutes = (MINUTES_PER_DAY + to - from) % MINUTES_PER_DAY;
+            let is_day = (from, to) == (0, MINUTES_PER_DAY);
             let is_long_enough = minutes >= MIN_MINUTES || is_day;
-            (is_long_enough && from < MINUTES_OF_DAY).then_some(Window { from, to })
+            (is_long_enough && from < MINUTES_PER_DAY).then_some(DefragWindow { from, to })
         };
-        window().ok_or_else(|| NotAWindow(text.chars().take(40).collect()))
+        window().ok_or_else(|| ParseWindowError(text.chars().take(40).collect()))
     }
 }
 
-impl fmt::Display for Window {
+impl fmt::Display for DefragWindow {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Window { from, to } = self;
+        let DefragWindow { from, to } = self;
         write!(
             out,
             "{:02}:{:02}-{:02}:{:02}",
@@ -82,8 +82,8 @@ mod tests {
     use jiff::civil::time;
 
     #[test]
-    fn a_window_can_reach_over_midnight() {
-        let window: Window = "22:00-4:30".parse().unwrap();
+    fn window_can_span_midnight() {
+        let window: DefragWindow = "22:00-4:30".parse().unwrap();
         assert_eq!(window.to_string(), "22:00-04:30");
         let inside = [(22, 0), (23, 59), (0, 0), (4, 29)];
         assert!(
@@ -97,12 +97,12 @@ mod tests {
                 .iter()
                 .any(|&(h, m)| window.contains(time(h, m, 0, 0)))
         );
-        let day: Window = " 00:00 – 24:00 ".parse().unwrap();
+        let day: DefragWindow = " 00:00 – 24:00 ".parse().unwrap();
         assert!(day.contains(time(23, 59, 59, 0)) && day.contains(time(0, 0, 0, 0)));
     }
 
     #[test]
-    fn what_is_no_window_is_refused() {
+    fn invalid_windows_are_rejected() {
         for text in [
             "",
             "-",
@@ -118,7 +118,7 @@ mod tests {
             "02:00-05:00-06:00",
             "0 2 * * *",
         ] {
-            assert!(text.parse::<Window>().is_err(), "{text}");
+            assert!(text.parse::<DefragWindow>().is_err(), "{text}");
         }
     }
 }

@@ -7,30 +7,24 @@ use jiff::{SignedDuration, Timestamp};
 use std::time::Duration;
 
 /// A due run gets one schedule period, clamped to these limits, to wait for its slot and finish.
-const LONGEST_GRACE: Duration = Duration::from_secs(120);
-const SHORTEST_GRACE: Duration = Duration::from_secs(10);
+const MAX_GRACE: Duration = Duration::from_secs(120);
+const MIN_GRACE: Duration = Duration::from_secs(10);
 
 /// The freshness of backups. `until` is `None` if the schedule is not due again within five years.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Freshness {
     /// The newest verified backup is recent enough.
-    Fresh {
-        until: Option<Timestamp>,
-    },
+    Fresh { until: Option<Timestamp> },
     /// There is no verified backup yet, but none is overdue.
-    Pending {
-        until: Option<Timestamp>,
-    },
+    Pending { until: Option<Timestamp> },
     /// Two runs were due and had time to finish, but there is no newer verified backup.
-    Stale {
-        since: Timestamp,
-    },
+    Stale { since: Timestamp },
 }
 
 /// Evaluates freshness at `now`. `newest` is when the newest verified backup became known. Runs
 /// before `covered_since` were not scheduled, so they cannot have been missed.
 #[must_use]
-pub fn judge(
+pub fn evaluate_freshness(
     schedule: &Schedule,
     zone: &TimeZone,
     newest: Option<Timestamp>,
@@ -51,8 +45,8 @@ pub fn judge(
 /// Returns when a backup from `since` becomes stale: after two more due times and a grace period.
 #[must_use]
 pub fn stale_at(schedule: &Schedule, zone: &TimeZone, since: Timestamp) -> Option<Timestamp> {
-    let period = schedule.period(since, zone).unwrap_or(LONGEST_GRACE);
-    let grace = period.clamp(SHORTEST_GRACE, LONGEST_GRACE);
+    let period = schedule.period(since, zone).unwrap_or(MAX_GRACE);
+    let grace = period.clamp(MIN_GRACE, MAX_GRACE);
     let grace = SignedDuration::try_from(grace).ok()?;
     let second = schedule.second_due_after(since, zone)?;
     second.checked_add(grace).ok()
@@ -67,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn over_a_weekend_nothing_is_missed() {
+    fn weekday_schedule_stays_fresh_over_weekend() {
         let schedule = Schedule::parse("0 3 * * MON-FRI").unwrap();
         let friday = at("2026-11-20T03:00:30Z");
         assert_eq!(
@@ -80,7 +74,7 @@ mod tests {
     fn a_first_backup_is_pending_until_two_runs_were_missed() {
         let schedule = Schedule::parse("*/5 * * * *").unwrap();
         let started = at("2026-11-22T03:01:00Z");
-        let judged = |now| judge(&schedule, &TimeZone::UTC, None, started, at(now));
+        let judged = |now| evaluate_freshness(&schedule, &TimeZone::UTC, None, started, at(now));
         let since = at("2026-11-22T03:12:00Z");
         let until = Some(since);
         assert_eq!(judged("2026-11-22T03:11:59Z"), Freshness::Pending { until });

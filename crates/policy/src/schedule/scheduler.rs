@@ -8,13 +8,13 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use std::time::Duration;
 
-const LOOK_AGAIN: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// Delay before the first retry of a failed run. It doubles with each further retry.
-const FIRST_RETRY: Duration = Duration::from_secs(5);
-const LONGEST_RETRY: Duration = Duration::from_secs(300);
+const INITIAL_RETRY_DELAY: Duration = Duration::from_secs(5);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(300);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Next {
+pub enum SchedulerAction {
     /// Start the run that was due at this time.
     Run(Timestamp),
     /// Wait this long, and then ask again.
@@ -24,18 +24,18 @@ pub enum Next {
 }
 
 /// Yields each due time of a schedule once.
-pub struct Agenda {
+pub struct Scheduler {
     schedule: Schedule,
     zone: TimeZone,
     next: Option<Timestamp>,
 }
 
-impl Agenda {
+impl Scheduler {
     /// Creates a scheduler whose first run is the first one due after `now`.
     #[must_use]
     pub fn new(schedule: Schedule, zone: TimeZone, now: Timestamp) -> Self {
         let next = schedule.next_after(now, &zone);
-        Agenda {
+        Scheduler {
             schedule,
             zone,
             next,
@@ -53,12 +53,12 @@ impl Agenda {
     pub fn period(&self, now: Timestamp) -> Duration {
         self.schedule
             .period(now, &self.zone)
-            .unwrap_or(LONGEST_RETRY)
+            .unwrap_or(MAX_RETRY_DELAY)
     }
 
     /// Returns whether a run was missed since the newest backup started.
     #[must_use]
-    pub fn missed(&self, newest: Option<Timestamp>, now: Timestamp) -> bool {
+    pub fn has_missed_run(&self, newest: Option<Timestamp>, now: Timestamp) -> bool {
         match (self.schedule.last_due(now, &self.zone), newest) {
             (Some(due), Some(newest)) => newest < due,
             (_, None) => true,
@@ -68,23 +68,23 @@ impl Agenda {
 
     /// Returns the action for `now`. Several missed due times, as after a clock jump, yield one
     /// run.
-    pub fn ask(&mut self, now: Timestamp) -> Next {
+    pub fn poll(&mut self, now: Timestamp) -> SchedulerAction {
         let Some(next) = self.next else {
-            return Next::Never;
+            return SchedulerAction::Never;
         };
         if now >= next {
             self.next = self.schedule.next_after(now, &self.zone);
-            return Next::Run(next);
+            return SchedulerAction::Run(next);
         }
         // If the clock was set back, follow the new clock.
         let by_this_clock = self.schedule.next_after(now, &self.zone);
         if by_this_clock < self.next {
             self.next = by_this_clock;
         }
-        let until = self.next.map_or(LOOK_AGAIN, |next| {
-            next.duration_since(now).try_into().unwrap_or(LOOK_AGAIN)
+        let until = self.next.map_or(POLL_INTERVAL, |next| {
+            next.duration_since(now).try_into().unwrap_or(POLL_INTERVAL)
         });
-        Next::Wait(until.min(LOOK_AGAIN))
+        SchedulerAction::Wait(until.min(POLL_INTERVAL))
     }
 }
 
@@ -92,9 +92,9 @@ impl Agenda {
 #[must_use]
 pub fn retry_delay(failures: u32, period: Duration) -> Duration {
     let doubled =
-        FIRST_RETRY.saturating_mul(2u32.saturating_pow(failures.saturating_sub(1).min(16)));
+        INITIAL_RETRY_DELAY.saturating_mul(2u32.saturating_pow(failures.saturating_sub(1).min(16)));
     doubled
-        .min(LONGEST_RETRY)
+        .min(MAX_RETRY_DELAY)
         .min((period / 4).max(Duration::from_secs(1)))
 }
 
@@ -106,8 +106,8 @@ mod tests {
         Timestamp::from_second(1_700_000_000 / 300 * 300 + second).unwrap()
     }
 
-    fn agenda() -> Agenda {
-        Agenda::new(
+    fn agenda() -> Scheduler {
+        Scheduler::new(
             Schedule::parse("*/5 * * * *").unwrap(),
             TimeZone::UTC,
             at(10),
@@ -117,35 +117,44 @@ mod tests {
     #[test]
     fn every_due_time_is_one_run() {
         let mut agenda = agenda();
-        assert_eq!(agenda.ask(at(10)), Next::Wait(LOOK_AGAIN));
-        assert_eq!(agenda.ask(at(295)), Next::Wait(Duration::from_secs(5)));
-        assert_eq!(agenda.ask(at(300)), Next::Run(at(300)));
-        assert_eq!(agenda.ask(at(301)), Next::Wait(LOOK_AGAIN));
-        assert_eq!(agenda.ask(at(600)), Next::Run(at(600)));
+        assert_eq!(agenda.poll(at(10)), SchedulerAction::Wait(POLL_INTERVAL));
+        assert_eq!(
+            agenda.poll(at(295)),
+            SchedulerAction::Wait(Duration::from_secs(5))
+        );
+        assert_eq!(agenda.poll(at(300)), SchedulerAction::Run(at(300)));
+        assert_eq!(agenda.poll(at(301)), SchedulerAction::Wait(POLL_INTERVAL));
+        assert_eq!(agenda.poll(at(600)), SchedulerAction::Run(at(600)));
     }
 
     #[test]
-    fn a_clock_that_jumps_an_hour_forward_gives_one_run_and_goes_on() {
+    fn forward_clock_jump_yields_one_run() {
         let mut agenda = agenda();
-        assert_eq!(agenda.ask(at(3905)), Next::Run(at(300)));
-        assert_eq!(agenda.ask(at(3906)), Next::Wait(LOOK_AGAIN));
-        assert_eq!(agenda.ask(at(4200)), Next::Run(at(4200)));
+        assert_eq!(agenda.poll(at(3905)), SchedulerAction::Run(at(300)));
+        assert_eq!(agenda.poll(at(3906)), SchedulerAction::Wait(POLL_INTERVAL));
+        assert_eq!(agenda.poll(at(4200)), SchedulerAction::Run(at(4200)));
     }
 
     #[test]
-    fn a_clock_that_jumps_an_hour_back_does_not_stop_the_runs_for_an_hour() {
+    fn backward_clock_jump_does_not_delay_runs() {
         let mut agenda = agenda();
-        assert_eq!(agenda.ask(at(300)), Next::Run(at(300)));
-        assert_eq!(agenda.ask(at(301 - 3600)), Next::Wait(LOOK_AGAIN));
-        assert_eq!(agenda.ask(at(600 - 3600)), Next::Run(at(600 - 3600)));
+        assert_eq!(agenda.poll(at(300)), SchedulerAction::Run(at(300)));
+        assert_eq!(
+            agenda.poll(at(301 - 3600)),
+            SchedulerAction::Wait(POLL_INTERVAL)
+        );
+        assert_eq!(
+            agenda.poll(at(600 - 3600)),
+            SchedulerAction::Run(at(600 - 3600))
+        );
     }
 
     #[test]
     fn a_missed_run_is_noticed() {
         let agenda = agenda();
-        assert!(agenda.missed(None, at(10)));
-        assert!(agenda.missed(Some(at(-301)), at(10)));
-        assert!(!agenda.missed(Some(at(5)), at(10)));
+        assert!(agenda.has_missed_run(None, at(10)));
+        assert!(agenda.has_missed_run(Some(at(-301)), at(10)));
+        assert!(!agenda.has_missed_run(Some(at(5)), at(10)));
     }
 
     #[test]

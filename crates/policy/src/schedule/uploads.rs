@@ -7,12 +7,12 @@ use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 
 /// How long a due upload waits for the backup that is due at the same time.
-const WAITS_FOR_BACKUP: SignedDuration = SignedDuration::from_mins(10);
+const MAX_WAIT_FOR_BACKUP: SignedDuration = SignedDuration::from_mins(10);
 /// A timestamp further in the future than this is considered wrong.
-const CLOCKS_DIFFER: SignedDuration = SignedDuration::from_hours(1);
+const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_hours(1);
 
 #[derive(Debug, Clone)]
-pub struct Times {
+pub struct ZonedSchedule {
     pub schedule: Schedule,
     pub zone: TimeZone,
 }
@@ -21,13 +21,13 @@ pub struct Times {
 /// times of that backup and of the last uploaded one.
 #[must_use]
 pub fn is_due(
-    copies: &Times,
+    copies: &ZonedSchedule,
     newest: Timestamp,
     copied: Option<Timestamp>,
     now: Timestamp,
 ) -> bool {
     // Resume uploads immediately if the clock used to be ahead.
-    let copied = copied.filter(|copied| copied.duration_since(now) <= CLOCKS_DIFFER);
+    let copied = copied.filter(|copied| copied.duration_since(now) <= MAX_CLOCK_SKEW);
     let Some(copied) = copied else { return true };
     let Some(due) = copies.schedule.last_due(now, &copies.zone) else {
         return false;
@@ -39,7 +39,7 @@ pub fn is_due(
         };
         // Uploads can be due so often that the matching backup is never ready in time.
         let is_late = before(due).and_then(before);
-        now.duration_since(due) >= WAITS_FOR_BACKUP || is_late.is_some_and(|late| copied < late)
+        now.duration_since(due) >= MAX_WAIT_FOR_BACKUP || is_late.is_some_and(|late| copied < late)
     };
     copied < due && newest > copied && (newest >= due || has_waited())
 }
@@ -48,12 +48,13 @@ pub fn is_due(
 /// last upload was verified, if there is one.
 #[must_use]
 pub fn stale_at(
-    copies: &Times,
-    backups: Option<&Times>,
+    copies: &ZonedSchedule,
+    backups: Option<&ZonedSchedule>,
     copied_at: Timestamp,
     waits_since: Option<Timestamp>,
 ) -> Option<Timestamp> {
-    let by = |times: &Times, since| freshness::stale_at(&times.schedule, &times.zone, since);
+    let by =
+        |times: &ZonedSchedule, since| freshness::stale_at(&times.schedule, &times.zone, since);
     match waits_since {
         Some(since) => by(copies, since.max(copied_at)),
         // The next upload needs a new backup first, and backups may be less frequent.
@@ -65,8 +66,8 @@ pub fn stale_at(
 mod tests {
     use super::*;
 
-    fn times(schedule: &str) -> Times {
-        Times {
+    fn times(schedule: &str) -> ZonedSchedule {
+        ZonedSchedule {
             schedule: Schedule::parse(schedule).unwrap(),
             zone: TimeZone::UTC,
         }
@@ -77,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn each_hour_the_first_backup_is_copied_and_the_very_first_one_at_once() {
+    fn uploads_immediately_then_hourly() {
         let due = |newest, copied: Option<&str>, now| {
             is_due(&times("@hourly"), at(newest), copied.map(at), at(now))
         };
@@ -97,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn copies_that_are_due_every_other_second_do_not_wait_for_a_backup_that_is_always_late() {
+    fn frequent_uploads_do_not_wait_for_late_backups() {
         let due = |newest, copied| {
             let copies = times("@every 2s");
             is_due(&copies, at(newest), Some(at(copied)), at("03:00:10"))
@@ -108,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn copies_are_stale_only_if_a_backup_waits_for_two_of_them() {
+    fn stale_only_after_two_missed_uploads() {
         let daily = times("0 3 * * *");
         let stale = |copied, waits: Option<&str>| {
             stale_at(&times("@hourly"), Some(&daily), at(copied), waits.map(at))

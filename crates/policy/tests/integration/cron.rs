@@ -51,7 +51,7 @@ fn every_schedule_is_due_when_kubernetes_says() {
 }
 
 #[test]
-fn a_wrong_schedule_is_told_with_what_to_write_instead() {
+fn invalid_schedule_errors_suggest_a_fix() {
     for (schedule, told) in [
         ("* * * * 7", "Sunday is 0"),
         (

@@ -2,18 +2,18 @@
 //! restores and repairs.
 
 use jiff::{SignedDuration, Timestamp};
-use policy::incarnation::{Past, recorded_name, set_lives};
+use policy::incarnation::{HistoryComparison, assign_incarnations, incarnation_name};
 use policy::retention::rules::{
-    Candidate, Policy, RecordedIncarnation, removals, removals_for_space,
+    BackupCandidate, RecordedIncarnation, RetentionLimit, removals_for_space, select_removals,
 };
-use policy::retention::tiers::{Rules, Tiers, decide, history_origin};
+use policy::retention::tiers::{RetentionTiers, TierRules, apply_tiers, tiered_origin};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
 const KEPT: u64 = 3;
 /// The maximum number of incarnations that retention tracks.
 const LIVES: usize = 16;
-const TIERS: Tiers = Tiers {
+const TIERS: RetentionTiers = RetentionTiers {
     hourly: 2,
     daily: 2,
 };
@@ -125,7 +125,7 @@ struct World {
     writes: u64,
     /// The number of the current incarnation.
     life: u32,
-    candidates: Vec<Candidate>,
+    candidates: Vec<BackupCandidate>,
     /// The content and incarnation of every backup, including removed ones.
     content: BTreeMap<String, (Cluster, u32)>,
     damaged: Vec<String>,
@@ -239,7 +239,7 @@ impl World {
         self.made += 1;
         self.now += SignedDuration::from_mins(5);
         let name = format!("b{}", self.made);
-        self.candidates.push(Candidate {
+        self.candidates.push(BackupCandidate {
             name: name.clone(),
             sequence: self.made,
             origin: "default".into(),
@@ -265,9 +265,9 @@ impl World {
         let unreadable = self.unreadable.take();
         self.has_read_all = unreadable.is_none();
         // Two backups share a history if their newest change up to the lower revision matches.
-        let compare = |one: &Candidate, other: &Candidate| {
+        let compare = |one: &BackupCandidate, other: &BackupCandidate| {
             if [&one.name, &other.name].contains(&unreadable.as_ref().unwrap_or(&String::new())) {
-                return Past::Unreadable;
+                return HistoryComparison::Unreadable;
             }
             let newest = |name: &str| {
                 let last = one.revision.min(other.revision);
@@ -276,18 +276,18 @@ impl World {
             };
             let (one, other) = (newest(&one.name), newest(&other.name));
             match one.is_some() || other.is_some() {
-                false => Past::Gone,
-                true if one == other => Past::Same,
-                true => Past::Different,
+                false => HistoryComparison::Gone,
+                true if one == other => HistoryComparison::Same,
+                true => HistoryComparison::Different,
             }
         };
-        set_lives(&mut self.candidates, &compare);
+        assign_incarnations(&mut self.candidates, &compare);
         // Older versions record no incarnation, and a node can have backups of both kinds.
         if let Some(new) = self.candidates.last()
             && new.recorded_life.is_none()
             && new.sequence % 3 != 0
         {
-            let first = recorded_name(new, "n", &self.candidates, &compare);
+            let first = incarnation_name(new, "n", &self.candidates, &compare);
             let recorded = first.map(|first| RecordedIncarnation {
                 node: "n".into(),
                 first,
@@ -297,19 +297,20 @@ impl World {
                 new.recorded_life = recorded;
             }
         }
-        let removals = removals(&self.candidates, Policy::Number(KEPT), None, |_| 0);
-        let rules = Rules {
+        let removals = select_removals(&self.candidates, RetentionLimit::Number(KEPT), None, |_| 0);
+        let rules = TierRules {
             tiers: TIERS,
             added: TIERS,
         };
-        let decision = decide(&self.candidates, removals, "default", rules);
+        let decision = apply_tiers(&self.candidates, removals, "default", rules);
         for candidate in &mut self.candidates {
             if decision.taken_over.contains(&candidate.name) {
                 candidate.history_of = Some("default".into());
-                candidate.origin = history_origin("default");
+                candidate.origin = tiered_origin("default");
             }
         }
-        let is_gone = |one: &Candidate| decision.removals.iter().any(|gone| gone.name == one.name);
+        let is_gone =
+            |one: &BackupCandidate| decision.removals.iter().any(|gone| gone.name == one.name);
         self.candidates.retain(|one| !is_gone(one));
     }
 
@@ -355,7 +356,7 @@ impl World {
             "{:?}",
             self.candidates
         );
-        let with_data = |one: &&Candidate| one.verified && one.revision > 1;
+        let with_data = |one: &&BackupCandidate| one.verified && one.revision > 1;
         let newest = self.candidates.iter().rfind(with_data);
         let mut gone = removals.iter().flatten();
         assert!(newest.is_none_or(|newest| gone.all(|gone| gone.name != newest.name)));
@@ -364,7 +365,7 @@ impl World {
 
 proptest! {
     #[test]
-    fn the_last_backup_of_each_cluster_stays_whatever_happens_within_some_days(
+    fn last_backup_of_each_incarnation_is_retained(
         steps in prop::collection::vec(step(), 0..80),
     ) {
         let mut world = World::new();

@@ -1,6 +1,6 @@
 //! Tests that backup metadata written in every format version stays readable.
 
-use policy::metadata::{Record, VERSION};
+use policy::metadata::{BackupMetadata, VERSION};
 use serde_json::Value;
 
 const FIXTURES: [(&str, &str); 3] = [
@@ -13,7 +13,7 @@ const FIXTURES: [(&str, &str); 3] = [
 ];
 
 #[test]
-fn there_is_a_record_of_each_version() {
+fn every_metadata_version_has_a_fixture() {
     for version in 1..=VERSION {
         let prefix = format!("version-{version}");
         assert!(FIXTURES.iter().any(|(name, _)| name.starts_with(&prefix)));
@@ -21,9 +21,9 @@ fn there_is_a_record_of_each_version() {
 }
 
 #[test]
-fn old_records_are_read_with_all_that_is_in_them() {
+fn old_metadata_round_trips() {
     for (name, text) in FIXTURES {
-        let record = Record::from_json(text.as_bytes()).unwrap();
+        let record = BackupMetadata::from_json(text.as_bytes()).unwrap();
         assert_eq!(record.snapshot.revision, 6670, "{name}");
         assert_eq!(record.members.len(), 3, "{name}");
         let is_later = name != "version-1-without-later-fields";
@@ -42,27 +42,27 @@ fn old_records_are_read_with_all_that_is_in_them() {
 }
 
 #[test]
-fn records_of_versions_to_come_are_read_as_far_as_they_are_known() {
+fn future_metadata_is_read_without_unknown_fields() {
     let (_, text) = FIXTURES[0];
     let mut record: Value = serde_json::from_str(text).unwrap();
     record["version"] = (VERSION + 1).into();
     record["colour"] = "green".into();
     record["snapshot"]["pages"] = 7.into();
-    let read: Record = serde_json::from_value(record).unwrap();
+    let read: BackupMetadata = serde_json::from_value(record).unwrap();
     assert_eq!(read.version, VERSION + 1);
     assert_eq!(read.snapshot.total_keys, 4994);
 }
 
 #[test]
-fn a_record_with_one_flipped_bit_is_refused() {
+fn metadata_with_a_flipped_bit_is_rejected() {
     let (_, text) = FIXTURES[0];
-    let record = Record::from_json(text.as_bytes()).unwrap();
+    let record = BackupMetadata::from_json(text.as_bytes()).unwrap();
     assert_eq!(record.to_json().unwrap(), text.as_bytes());
     for at in 0..text.len() {
         for bit in 0..8 {
             let mut flipped = text.as_bytes().to_vec();
             flipped[at] ^= 1 << bit;
-            let read = Record::from_json(&flipped);
+            let read = BackupMetadata::from_json(&flipped);
             assert!(read.is_err(), "byte {at} bit {bit}");
         }
     }

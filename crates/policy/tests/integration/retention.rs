@@ -1,9 +1,10 @@
 //! Tests that retention, and removal to free disk space, delete the right backups.
 
 use jiff::{SignedDuration, Timestamp};
-use policy::incarnation::{Past, set_lives};
+use policy::incarnation::{HistoryComparison, assign_incarnations};
 use policy::retention::rules::{
-    Candidate, Policy, RecordedIncarnation, last_of_former_lives, removals, removals_for_space,
+    BackupCandidate, RecordedIncarnation, RetentionLimit, last_of_previous_incarnations,
+    removals_for_space, select_removals,
 };
 use proptest::prelude::*;
 
@@ -13,8 +14,8 @@ fn candidate(
     cluster_id: &str,
     verified: bool,
     disk_bytes: u64,
-) -> Candidate {
-    Candidate {
+) -> BackupCandidate {
+    BackupCandidate {
         name: format!("b{sequence}"),
         sequence,
         origin: origin.into(),
@@ -35,14 +36,18 @@ fn candidate(
 }
 
 /// Assigns incarnations from the metadata alone.
-fn with_lives(candidates: &[Candidate]) -> Vec<Candidate> {
+fn with_lives(candidates: &[BackupCandidate]) -> Vec<BackupCandidate> {
     let mut candidates = candidates.to_vec();
-    set_lives(&mut candidates, &|_, _| Past::Same);
+    assign_incarnations(&mut candidates, &|_, _| HistoryComparison::Same);
     candidates
 }
 
-fn names(candidates: &[Candidate], policy: Policy, origin: Option<&str>) -> Vec<String> {
-    removals(&with_lives(candidates), policy, origin, freed(candidates))
+fn names(
+    candidates: &[BackupCandidate],
+    policy: RetentionLimit,
+    origin: Option<&str>,
+) -> Vec<String> {
+    select_removals(&with_lives(candidates), policy, origin, freed(candidates))
         .into_iter()
         .map(|removal| removal.name)
         .collect()
@@ -53,26 +58,29 @@ fn the_newest_n_are_kept_and_the_oldest_goes_first() {
     let all: Vec<_> = (1..=5)
         .map(|n| candidate(n, "default", "c", true, 10))
         .collect();
-    assert_eq!(names(&all, Policy::Number(3), None), ["b1", "b2"]);
-    assert_eq!(names(&all, Policy::SizeBytes(25), None), ["b1", "b2", "b3"]);
-    assert_eq!(names(&all, Policy::None, None), [""; 0]);
+    assert_eq!(names(&all, RetentionLimit::Number(3), None), ["b1", "b2"]);
+    assert_eq!(
+        names(&all, RetentionLimit::SizeBytes(25), None),
+        ["b1", "b2", "b3"]
+    );
+    assert_eq!(names(&all, RetentionLimit::None, None), [""; 0]);
 }
 
 #[test]
 fn the_newest_backup_from_before_etcd_began_again_stays() {
     // With kubeadm's first manifest, an emptied data directory gives the same ids again.
-    let at = |sequence, member_id: &str, revision| Candidate {
+    let at = |sequence, member_id: &str, revision| BackupCandidate {
         member_id: member_id.into(),
         revision,
         ..candidate(sequence, "default", "c", true, 10)
     };
     let mut all: Vec<_> = (1..=4).map(|n| at(n, "m", 1000 + n as i64)).collect();
     all.push(at(5, "m", 5));
-    assert_eq!(names(&all, Policy::Number(3), None), ["b1", "b2"]);
+    assert_eq!(names(&all, RetentionLimit::Number(3), None), ["b1", "b2"]);
     all.extend((6..=9).map(|n| at(n, "m", n as i64)));
     // The second-to-last backup is retained too, in case the last one becomes corrupt.
     let gone = ["b1", "b2", "b5", "b6"];
-    assert_eq!(names(&all, Policy::Number(3), None), gone);
+    assert_eq!(names(&all, RetentionLimit::Number(3), None), gone);
     // When several members share a directory, one of them may lag.
     let all: Vec<_> = (1..=6)
         .map(|n| match n % 2 {
@@ -80,35 +88,38 @@ fn the_newest_backup_from_before_etcd_began_again_stays() {
             _ => at(n, "m", 1000 + n as i64),
         })
         .collect();
-    assert_eq!(names(&all, Policy::Number(3), None), ["b1", "b2", "b3"]);
+    assert_eq!(
+        names(&all, RetentionLimit::Number(3), None),
+        ["b1", "b2", "b3"]
+    );
 }
 
 #[test]
-fn of_many_former_clusters_the_last_two_keep_a_backup_and_for_a_week_all_of_them() {
+fn previous_clusters_are_kept_for_a_week_then_only_two() {
     let clusters = ["first", "second", "third", "running"];
     let mut all: Vec<_> = (0..12)
         .map(|n| candidate(n, "default", clusters[n as usize / 3], true, 10))
         .collect();
     // A user who has tried one restore after another still has the first cluster's backups.
     let gone = ["b0", "b3", "b6"];
-    assert_eq!(names(&all, Policy::Number(3), None), gone);
+    assert_eq!(names(&all, RetentionLimit::Number(3), None), gone);
     // That protection ends after a week.
     for one in &mut all[9..] {
         one.started_at += SignedDuration::from_hours(7 * 24);
         one.sequence += 7 * 288;
     }
     let gone = ["b0", "b1", "b2", "b3", "b6"];
-    assert_eq!(names(&all, Policy::Number(3), None), gone);
+    assert_eq!(names(&all, RetentionLimit::Number(3), None), gone);
     // The real cluster stays although two attempts to build it again failed.
     all[2].keys = 20_000;
     let without_real = ["b0", "b3", "b6"];
-    assert_eq!(names(&all, Policy::Number(3), None), without_real);
+    assert_eq!(names(&all, RetentionLimit::Number(3), None), without_real);
     all[2].keys = 1;
     // After 13 months, only the running cluster has backups. A clock that is briefly a year ahead
     // changes nothing.
     let year = SignedDuration::from_hours(397 * 24);
     all[11].started_at += year;
-    assert_eq!(names(&all, Policy::Number(3), None), gone);
+    assert_eq!(names(&all, RetentionLimit::Number(3), None), gone);
     all[9].started_at += year;
     all[10].started_at += year;
     for one in &mut all[9..] {
@@ -117,7 +128,7 @@ fn of_many_former_clusters_the_last_two_keep_a_backup_and_for_a_week_all_of_them
     // The running cluster's first backups are gone by then, so only the metadata can tell when it
     // began.
     let gone = ["b0", "b1", "b2", "b3", "b4", "b5", "b6"];
-    assert_eq!(names(&all, Policy::Number(3), None), gone);
+    assert_eq!(names(&all, RetentionLimit::Number(3), None), gone);
     for one in &mut all[9..] {
         one.recorded_life = Some(RecordedIncarnation {
             node: "n".into(),
@@ -126,11 +137,11 @@ fn of_many_former_clusters_the_last_two_keep_a_backup_and_for_a_week_all_of_them
         });
     }
     let gone = ["b0", "b1", "b2", "b3", "b4", "b5", "b6", "b7", "b8"];
-    assert_eq!(names(&all, Policy::Number(3), None), gone);
+    assert_eq!(names(&all, RetentionLimit::Number(3), None), gone);
 }
 
 #[test]
-fn a_backup_that_cannot_be_read_for_a_moment_costs_no_lost_cluster_its_last_one() {
+fn read_error_never_removes_a_lost_clusters_last_backup() {
     let clusters = [
         "first", "second", "running", "running", "running", "running",
     ];
@@ -144,14 +155,14 @@ fn a_backup_that_cannot_be_read_for_a_moment_costs_no_lost_cluster_its_last_one(
     }
     let gone_without = |unreadable: &[&str]| {
         let mut all = all.clone();
-        set_lives(&mut all, &|one, other| match [one, other]
+        assign_incarnations(&mut all, &|one, other| match [one, other]
             .iter()
             .any(|one| unreadable.contains(&one.name.as_str()))
         {
-            true => Past::Unreadable,
-            false => Past::Same,
+            true => HistoryComparison::Unreadable,
+            false => HistoryComparison::Same,
         });
-        let gone = removals(&all, Policy::Number(3), None, |_| 0);
+        let gone = select_removals(&all, RetentionLimit::Number(3), None, |_| 0);
         gone.into_iter().map(|one| one.name).collect::<Vec<_>>()
     };
     assert_eq!(gone_without(&[]), ["b3"]);
@@ -162,7 +173,7 @@ fn a_backup_that_cannot_be_read_for_a_moment_costs_no_lost_cluster_its_last_one(
 }
 
 #[test]
-fn a_damaged_backup_stays_if_it_is_all_that_is_left_of_a_lost_cluster() {
+fn corrupt_backup_is_kept_if_it_is_a_lost_clusters_only_one() {
     let all = |first: &str| {
         let all = (1..=6).map(|n| match n {
             1 | 2 => candidate(n, "default", first, n == 1, 10),
@@ -170,28 +181,37 @@ fn a_damaged_backup_stays_if_it_is_all_that_is_left_of_a_lost_cluster() {
         });
         all.collect::<Vec<_>>()
     };
-    assert_eq!(names(&all("lost")[1..], Policy::Number(3), None), ["b3"]);
+    assert_eq!(
+        names(&all("lost")[1..], RetentionLimit::Number(3), None),
+        ["b3"]
+    );
     // Another backup of the same cluster is intact.
-    assert_eq!(names(&all("lost"), Policy::Number(3), None), ["b2", "b3"]);
+    assert_eq!(
+        names(&all("lost"), RetentionLimit::Number(3), None),
+        ["b2", "b3"]
+    );
     // The corrupt backup belongs to the running cluster.
     let gone = ["b1", "b2", "b3"];
-    assert_eq!(names(&all("running"), Policy::Number(3), None), gone);
+    assert_eq!(
+        names(&all("running"), RetentionLimit::Number(3), None),
+        gone
+    );
     // The IDs are the same, as after `kubeadm init`; only the data differs or is unreadable.
-    let gone_if = |past: Past| {
+    let gone_if = |past: HistoryComparison| {
         let mut all = all("running")[1..].to_vec();
-        set_lives(
+        assign_incarnations(
             &mut all,
             &|newer, older| match newer.verified && older.verified {
-                true => Past::Same,
+                true => HistoryComparison::Same,
                 false => past,
             },
         );
-        let gone = removals(&all, Policy::Number(3), None, |_| 0);
+        let gone = select_removals(&all, RetentionLimit::Number(3), None, |_| 0);
         gone.into_iter().map(|one| one.name).collect::<Vec<_>>()
     };
-    assert_eq!(gone_if(Past::Different), ["b3"]);
-    assert_eq!(gone_if(Past::Unreadable), ["b3"]);
-    assert_eq!(gone_if(Past::Same), ["b2", "b3"]);
+    assert_eq!(gone_if(HistoryComparison::Different), ["b3"]);
+    assert_eq!(gone_if(HistoryComparison::Unreadable), ["b3"]);
+    assert_eq!(gone_if(HistoryComparison::Same), ["b2", "b3"]);
 }
 
 #[test]
@@ -200,7 +220,7 @@ fn by_size_retention_never_deletes_the_newest() {
         candidate(1, "default", "c", true, 10),
         candidate(2, "default", "c", true, 1 << 40),
     ];
-    assert_eq!(names(&all, Policy::SizeBytes(5), None), ["b1"]);
+    assert_eq!(names(&all, RetentionLimit::SizeBytes(5), None), ["b1"]);
 }
 
 #[test]
@@ -209,10 +229,10 @@ fn an_unverified_backup_never_pushes_a_verified_one_out() {
         .map(|n| candidate(n, "default", "c", true, 10))
         .collect();
     all.extend((4..=9).map(|n| candidate(n, "default", "c", false, 10)));
-    assert_eq!(names(&all, Policy::Number(3), None), [""; 0]);
+    assert_eq!(names(&all, RetentionLimit::Number(3), None), [""; 0]);
     all.push(candidate(0, "default", "c", false, 10));
     all.push(candidate(10, "default", "c", true, 10));
-    assert_eq!(names(&all, Policy::Number(3), None), ["b0", "b1"]);
+    assert_eq!(names(&all, RetentionLimit::Number(3), None), ["b0", "b1"]);
 }
 
 #[test]
@@ -222,12 +242,15 @@ fn on_demand_backups_and_scheduled_ones_do_not_push_each_other_out() {
         candidate(2, "default", "c", true, 10),
         candidate(3, "default", "c", true, 10),
     ];
-    assert_eq!(names(&all, Policy::Number(1), None), ["b2"]);
-    assert_eq!(names(&all, Policy::Number(1), Some("on-demand")), [""; 0]);
+    assert_eq!(names(&all, RetentionLimit::Number(1), None), ["b2"]);
+    assert_eq!(
+        names(&all, RetentionLimit::Number(1), Some("on-demand")),
+        [""; 0]
+    );
 }
 
 #[test]
-fn a_short_disk_takes_nothing_in_vain_and_the_last_of_a_lost_cluster_only_after_a_day() {
+fn low_space_spares_a_lost_clusters_last_backup_for_a_day() {
     let mut all: Vec<_> = (1..=3)
         .map(|n| candidate(n, "default", "old", true, 10))
         .collect();
@@ -253,7 +276,7 @@ fn a_short_disk_takes_nothing_in_vain_and_the_last_of_a_lost_cluster_only_after_
 }
 
 #[test]
-fn a_short_disk_takes_unverified_backups_before_verified_ones() {
+fn low_space_removes_unverified_backups_first() {
     let all: Vec<_> = (1..=6)
         .map(|n| candidate(n, "default", "c", n <= 4, 10))
         .collect();
@@ -287,7 +310,7 @@ fn backups_never_stop_because_the_disk_is_full_of_lost_clusters() {
 }
 
 #[test]
-fn a_cluster_that_was_lost_on_friday_and_rebuilt_on_monday_keeps_its_last_backup() {
+fn cluster_rebuilt_days_later_keeps_its_last_backup() {
     let hours = SignedDuration::from_hours;
     let mut all: Vec<_> = (1..=4)
         .map(|n| candidate(n, "default", if n == 1 { "old" } else { "new" }, true, 10))
@@ -311,14 +334,17 @@ fn a_cluster_that_was_lost_on_friday_and_rebuilt_on_monday_keeps_its_last_backup
 }
 
 #[test]
-fn an_emptied_etcd_takes_neither_the_place_nor_the_space_of_its_last_backup_with_data() {
+fn emptied_etcd_never_displaces_the_last_backup_with_data() {
     let mut all: Vec<_> = (1..=6)
         .map(|n| candidate(n, "default", "c", true, 10))
         .collect();
     for (n, one) in (1..).zip(&mut all) {
         one.revision = if n <= 3 { 1000 + n } else { 1 };
     }
-    assert_eq!(names(&all, Policy::Number(2), None), ["b1", "b2", "b4"]);
+    assert_eq!(
+        names(&all, RetentionLimit::Number(2), None),
+        ["b1", "b2", "b4"]
+    );
     assert_eq!(for_space(&all, 30), ["b1", "b2", "b4"]);
     assert_eq!(for_space(&all, 50), ["b1", "b2", "b4", "b5", "b6"]);
     assert_eq!(
@@ -328,7 +354,7 @@ fn an_emptied_etcd_takes_neither_the_place_nor_the_space_of_its_last_backup_with
 }
 
 /// Computes the space freed when backups share no blocks.
-fn freed(all: &[Candidate]) -> impl Fn(&[&str]) -> u64 {
+fn freed(all: &[BackupCandidate]) -> impl Fn(&[&str]) -> u64 {
     |names| {
         let gone = all.iter().filter(|one| names.contains(&one.name.as_str()));
         gone.map(|one| one.disk_bytes).sum()
@@ -352,7 +378,7 @@ fn where_all_space_is_shared_nothing_is_removed_for_space() {
 }
 
 #[test]
-fn a_short_disk_takes_history_first_and_retention_does_not_touch_it() {
+fn low_space_removes_tiered_backups_first() {
     let mut all: Vec<_> = (1..=6)
         .map(|n| candidate(n, "default", "c", true, 10))
         .collect();
@@ -361,25 +387,31 @@ fn a_short_disk_takes_history_first_and_retention_does_not_touch_it() {
         all[old].history_of = Some("default".into());
     }
     assert_eq!(for_space(&all, 30), ["b1", "b3", "b2"]);
-    assert_eq!(names(&all, Policy::Number(1), None), ["b2", "b4", "b5"]);
-    let own = names(&all, Policy::Number(1), Some("default-history"));
+    assert_eq!(
+        names(&all, RetentionLimit::Number(1), None),
+        ["b2", "b4", "b5"]
+    );
+    let own = names(&all, RetentionLimit::Number(1), Some("default-history"));
     assert_eq!(own, [""; 0]);
 }
 
-fn for_space(all: &[Candidate], shortage_bytes: u64) -> Vec<String> {
+fn for_space(all: &[BackupCandidate], shortage_bytes: u64) -> Vec<String> {
     let gone = removals_for_space(&with_lives(all), shortage_bytes, freed(all)).unwrap();
     gone.into_iter().map(|removal| removal.name).collect()
 }
 
 #[test]
-fn what_somebody_holds_goes_for_no_reason_and_counts_toward_no_limit() {
+fn held_backups_are_never_removed_or_counted() {
     let mut all: Vec<_> = (1..=6)
         .map(|n| candidate(n, "default", "c", true, 10))
         .collect();
     all[0].held = true;
     all[5].held = true;
-    assert_eq!(names(&all, Policy::Number(3), None), ["b2"]);
-    assert_eq!(names(&all, Policy::SizeBytes(20), None), ["b2", "b3"]);
+    assert_eq!(names(&all, RetentionLimit::Number(3), None), ["b2"]);
+    assert_eq!(
+        names(&all, RetentionLimit::SizeBytes(20), None),
+        ["b2", "b3"]
+    );
     // The two newest backups that are not held are retained too.
     assert_eq!(for_space(&all, 20), ["b2", "b3"]);
     assert_eq!(removals_for_space(&all, 21, freed(&all)), Err(20));
@@ -393,13 +425,13 @@ fn the_largest_sequence_there_is_makes_no_new_backup_an_old_one() {
     for (number, one) in (1..).zip(&mut all) {
         one.name = format!("b{number}");
     }
-    assert_eq!(names(&all, Policy::Number(3), None), ["b1"]);
+    assert_eq!(names(&all, RetentionLimit::Number(3), None), ["b1"]);
     assert_eq!(for_space(&all, 1), ["b1"]);
 }
 
 proptest! {
     #[test]
-    fn the_newest_verified_backup_of_an_origin_and_of_a_cluster_survives_any_retention(
+    fn newest_verified_backup_per_origin_and_cluster_survives(
         kinds in proptest::collection::vec((0..3u8, 0..3u8, any::<bool>(), 0..100u64), 0..40),
         limit in 0..200u64,
         by_size in any::<bool>(),
@@ -407,10 +439,10 @@ proptest! {
         let all: Vec<_> = (0..).zip(&kinds).map(|(n, (origin, cluster, verified, bytes))| {
             candidate(n, &origin.to_string(), &cluster.to_string(), *verified, *bytes)
         }).collect();
-        let policy = if by_size { Policy::SizeBytes(limit) } else { Policy::Number(limit) };
+        let policy = if by_size { RetentionLimit::SizeBytes(limit) } else { RetentionLimit::Number(limit) };
         let gone = names(&all, policy, None);
         for one in all.iter().filter(|one| one.verified) {
-            let newest = |is_like: &dyn Fn(&Candidate) -> bool| {
+            let newest = |is_like: &dyn Fn(&BackupCandidate) -> bool| {
                 let like = all.iter().filter(|other| other.verified && is_like(other));
                 like.map(|other| other.sequence).max() == Some(one.sequence)
             };
@@ -443,13 +475,13 @@ proptest! {
 }
 
 #[test]
-fn off_the_node_the_last_proven_backup_of_each_lost_cluster_stays_also_if_it_is_held() {
+fn offsite_keeps_each_lost_clusters_last_verified_backup() {
     let of = |clusters: &[&str]| -> Vec<_> {
         let all = (1..).zip(clusters);
         all.map(|(n, cluster)| candidate(n, "default", cluster, true, 10))
             .collect()
     };
-    let last = |all: &[Candidate]| last_of_former_lives(&with_lives(all));
+    let last = |all: &[BackupCandidate]| last_of_previous_incarnations(&with_lives(all));
     assert_eq!(last(&of(&["runs", "runs"])), [""; 0]);
     let mut all = of(&["lost", "lost", "lost", "tried", "runs"]);
     assert_eq!(last(&all), ["b4", "b3"]);

@@ -1,22 +1,24 @@
 //! Tests that tiered retention keeps the right hourly and daily backups.
 
 use jiff::{SignedDuration, Timestamp};
-use policy::retention::rules::{Candidate, Policy, removals};
-use policy::retention::tiers::{Cost, History, Rules, Tiers, decide, history_origin};
+use policy::retention::rules::{BackupCandidate, RetentionLimit, select_removals};
+use policy::retention::tiers::{
+    RetentionTiers, TierCost, TierRules, TieredRetention, apply_tiers, tiered_origin,
+};
 
-const RULES: Rules = Rules {
-    tiers: Tiers::DEFAULT,
-    added: Tiers::DEFAULT,
+const RULES: TierRules = TierRules {
+    tiers: RetentionTiers::DEFAULT,
+    added: RetentionTiers::DEFAULT,
 };
 
 /// The repository of a server that takes a backup every five minutes and keeps three.
 struct Repository {
-    candidates: Vec<Candidate>,
-    rules: Option<Rules>,
+    candidates: Vec<BackupCandidate>,
+    rules: Option<TierRules>,
 }
 
 impl Repository {
-    fn new(rules: Option<Rules>) -> Self {
+    fn new(rules: Option<TierRules>) -> Self {
         Repository {
             candidates: Vec::new(),
             rules,
@@ -25,7 +27,7 @@ impl Repository {
 
     fn back_up(&mut self, at: Timestamp) {
         let sequence = self.candidates.last().map_or(1, |last| last.sequence + 1);
-        self.candidates.push(Candidate {
+        self.candidates.push(BackupCandidate {
             name: format!("{at:.0} {sequence}"),
             sequence,
             origin: "default".into(),
@@ -43,22 +45,27 @@ impl Repository {
             held: false,
             disk_bytes: 1,
         });
-        let removals = removals(&self.candidates, Policy::Number(3), Some("default"), |_| 0);
+        let removals = select_removals(
+            &self.candidates,
+            RetentionLimit::Number(3),
+            Some("default"),
+            |_| 0,
+        );
         let (removals, taken_over) = match self.rules {
             None => (removals, Vec::new()),
             Some(rules) => {
-                let decision = decide(&self.candidates, removals, "default", rules);
+                let decision = apply_tiers(&self.candidates, removals, "default", rules);
                 (decision.removals, decision.taken_over)
             }
         };
         for candidate in &mut self.candidates {
             if taken_over.contains(&candidate.name) {
                 candidate.history_of = Some("default".into());
-                candidate.origin = history_origin("default");
+                candidate.origin = tiered_origin("default");
             }
         }
         let is_removed =
-            |candidate: &Candidate| removals.iter().any(|gone| gone.name == candidate.name);
+            |candidate: &BackupCandidate| removals.iter().any(|gone| gone.name == candidate.name);
         self.candidates.retain(|candidate| !is_removed(candidate));
     }
 
@@ -81,7 +88,7 @@ fn time(text: &str) -> Timestamp {
 }
 
 #[test]
-fn after_a_week_there_is_a_day_of_hours_and_a_week_of_days_and_the_three_newest() {
+fn default_tiers_keep_a_day_of_hours_and_a_week_of_days() {
     let mut all = Repository::new(Some(RULES));
     let mut now = time("2026-11-20T09:02:00Z");
     let end = time("2026-11-28T10:30:00Z");
@@ -106,7 +113,7 @@ fn after_a_week_there_is_a_day_of_hours_and_a_week_of_days_and_the_three_newest(
 }
 
 #[test]
-fn what_was_taken_over_stays_the_same_and_is_not_exchanged_for_a_later_one() {
+fn hourly_backup_is_not_replaced_by_a_later_one() {
     let mut all = Repository::new(Some(RULES));
     for minute in (0..60).step_by(5) {
         all.back_up(time("2026-11-28T10:00:00Z") + SignedDuration::from_mins(minute));
@@ -149,7 +156,7 @@ fn a_clock_that_was_wrong_for_a_while_removes_no_history() {
 }
 
 #[test]
-fn without_history_nothing_is_taken_over_and_with_none_of_it_all_goes() {
+fn unset_tiers_keep_tiered_backups_and_zero_tiers_remove_them() {
     let mut all = Repository::new(Some(RULES));
     let mut now = time("2026-11-28T00:00:00Z");
     for _ in 0..60 {
@@ -161,9 +168,9 @@ fn without_history_nothing_is_taken_over_and_with_none_of_it_all_goes() {
     all.rules = None;
     all.back_up(now);
     assert_eq!(all.history(), before);
-    all.rules = Some(Rules {
-        tiers: Tiers::NONE,
-        added: Tiers::NONE,
+    all.rules = Some(TierRules {
+        tiers: RetentionTiers::NONE,
+        added: RetentionTiers::NONE,
     });
     all.back_up(now);
     assert_eq!(all.history(), [""; 0]);
@@ -171,7 +178,7 @@ fn without_history_nothing_is_taken_over_and_with_none_of_it_all_goes() {
 }
 
 #[test]
-fn held_and_unproven_backups_and_those_of_others_are_no_history() {
+fn held_and_unverified_backups_are_not_promoted() {
     let mut all = Repository::new(Some(RULES));
     let start = time("2026-11-28T10:00:00Z");
     all.back_up(start);
@@ -187,43 +194,43 @@ fn held_and_unproven_backups_and_those_of_others_are_no_history() {
 }
 
 #[test]
-fn history_is_kept_by_itself_as_far_as_it_costs_little_and_the_number_decides() {
-    let number = Policy::Number(3);
-    let rules = History::DEFAULT.rules(number, Cost::SharedPages, true);
+fn default_tiers_apply_when_cheap_and_retaining_by_number() {
+    let number = RetentionLimit::Number(3);
+    let rules = TieredRetention::DEFAULT.rules(number, TierCost::SharedPages, true);
     assert_eq!(rules, Some(RULES));
-    let short = Rules {
-        added: Tiers::NONE,
+    let short = TierRules {
+        added: RetentionTiers::NONE,
         ..RULES
     };
-    let rules = History::DEFAULT.rules(number, Cost::SharedPages, false);
+    let rules = TieredRetention::DEFAULT.rules(number, TierCost::SharedPages, false);
     assert_eq!(rules, Some(short));
     // A size limit applies to all backups together.
-    let by_size = Policy::SizeBytes(1);
-    let rules = History::DEFAULT.rules(by_size, Cost::SharedPages, true);
-    assert_eq!(rules.unwrap().added, Tiers::NONE);
-    let rules = History::Unchanged.rules(number, Cost::SharedPages, true);
+    let by_size = RetentionLimit::SizeBytes(1);
+    let rules = TieredRetention::DEFAULT.rules(by_size, TierCost::SharedPages, true);
+    assert_eq!(rules.unwrap().added, RetentionTiers::NONE);
+    let rules = TieredRetention::Unchanged.rules(number, TierCost::SharedPages, true);
     assert_eq!(rules, None);
     // Explicit settings always apply. Unset tiers get their default, which is zero where backups
     // share no pages.
-    let kept = History::Kept {
+    let kept = TieredRetention::Kept {
         hourly: Some(2),
         daily: None,
     };
-    for (cost, daily) in [(Cost::SharedPages, 7), (whole(9), 0)] {
+    for (cost, daily) in [(TierCost::SharedPages, 7), (whole(9), 0)] {
         let rules = kept.rules(number, cost, false).unwrap();
-        assert_eq!(rules.tiers, Tiers { hourly: 2, daily });
+        assert_eq!(rules.tiers, RetentionTiers { hourly: 2, daily });
         assert_eq!(rules.added, rules.tiers);
     }
 }
 
-fn whole(fitting: u64) -> Cost {
-    Cost::WholeBackups { fitting }
+fn whole(fitting: u64) -> TierCost {
+    TierCost::WholeBackups { fitting }
 }
 
 #[test]
-fn where_each_backup_takes_its_whole_size_as_many_days_stay_as_have_room() {
+fn without_shared_pages_as_many_days_are_kept_as_fit() {
     for (fitting, days) in [(0, 0), (1, 1), (3, 3), (7, 7), (100, 7)] {
-        let rules = History::DEFAULT.rules(Policy::Number(3), whole(fitting), true);
+        let rules = TieredRetention::DEFAULT.rules(RetentionLimit::Number(3), whole(fitting), true);
         let mut all = Repository::new(rules);
         let mut now = time("2026-11-20T09:02:00Z");
         let end = time("2026-11-28T10:30:00Z");
@@ -242,7 +249,7 @@ fn where_each_backup_takes_its_whole_size_as_many_days_stay_as_have_room() {
 }
 
 #[test]
-fn a_disk_that_has_little_space_for_a_while_costs_no_history_and_gets_no_more_of_it() {
+fn low_space_neither_removes_nor_adds_tiered_backups() {
     let mut all = Repository::new(Some(RULES));
     let mut now = time("2026-11-28T00:00:00Z");
     for _ in 0..60 {
@@ -250,7 +257,8 @@ fn a_disk_that_has_little_space_for_a_while_costs_no_history_and_gets_no_more_of
         now += SignedDuration::from_mins(5);
     }
     let before = all.history();
-    all.rules = History::DEFAULT.rules(Policy::Number(3), Cost::SharedPages, false);
+    all.rules =
+        TieredRetention::DEFAULT.rules(RetentionLimit::Number(3), TierCost::SharedPages, false);
     for _ in 0..60 {
         all.back_up(now);
         now += SignedDuration::from_mins(5);
@@ -260,8 +268,8 @@ fn a_disk_that_has_little_space_for_a_while_costs_no_history_and_gets_no_more_of
 }
 
 #[test]
-fn the_first_backup_after_a_restore_stays_so_that_each_later_moment_can_be_restored() {
-    let rules = History::DEFAULT.rules(Policy::Number(3), whole(7), true);
+fn first_backup_after_a_restore_is_promoted() {
+    let rules = TieredRetention::DEFAULT.rules(RetentionLimit::Number(3), whole(7), true);
     let mut all = Repository::new(rules);
     let mut now = time("2026-11-28T09:00:00Z");
     let mut restored = None;
@@ -279,11 +287,11 @@ fn the_first_backup_after_a_restore_stays_so_that_each_later_moment_can_be_resto
 
 #[test]
 fn several_restores_in_one_night_cost_no_earlier_day() {
-    let kept = History::Kept {
+    let kept = TieredRetention::Kept {
         hourly: Some(0),
         daily: Some(3),
     };
-    let rules = kept.rules(Policy::Number(3), whole(3), true);
+    let rules = kept.rules(RetentionLimit::Number(3), whole(3), true);
     let mut all = Repository::new(rules);
     let mut now = time("2026-11-25T09:00:00Z");
     for _ in 0..12 * 24 * 6 {
@@ -306,7 +314,7 @@ fn several_restores_in_one_night_cost_no_earlier_day() {
 }
 
 #[test]
-fn history_that_the_disk_has_damaged_stays_until_it_is_too_old_and_a_whole_one_beside_it() {
+fn corrupt_tiered_backups_stay_until_they_age_out() {
     let mut all = Repository::new(Some(RULES));
     let mut now = time("2026-11-28T00:00:00Z");
     for _ in 0..60 {
@@ -334,11 +342,14 @@ fn history_that_the_disk_has_damaged_stays_until_it_is_too_old_and_a_whole_one_b
 
 #[test]
 fn where_all_backups_are_kept_all_history_is_kept() {
-    assert_eq!(History::DEFAULT.rules(Policy::None, whole(9), true), None);
+    assert_eq!(
+        TieredRetention::DEFAULT.rules(RetentionLimit::None, whole(9), true),
+        None
+    );
 }
 
 #[test]
-fn where_backups_no_longer_share_pages_the_hours_go_when_they_are_older_than_what_is_kept() {
+fn hourly_backups_age_out_when_page_sharing_stops() {
     let mut all = Repository::new(Some(RULES));
     let mut now = time("2026-11-28T00:00:00Z");
     for _ in 0..12 * 24 {
@@ -346,7 +357,7 @@ fn where_backups_no_longer_share_pages_the_hours_go_when_they_are_older_than_wha
         now += SignedDuration::from_mins(5);
     }
     let before = all.history();
-    all.rules = History::DEFAULT.rules(Policy::Number(3), whole(7), true);
+    all.rules = TieredRetention::DEFAULT.rules(RetentionLimit::Number(3), whole(7), true);
     let day = SignedDuration::from_hours(24);
     all.back_up(now + day * 5);
     assert_eq!(all.history(), before);

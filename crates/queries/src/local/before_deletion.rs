@@ -3,13 +3,13 @@
 use super::source::LocalHistory;
 use crate::error::{QueryError, Result};
 use crate::query::ObjectSelector;
-use history::state_view::{Changes, Counts, When};
-use kubernetes_objects::selection::{ALL, VOLUMES, named};
+use history::state_view::{ChangeHistory, DeletionRelevance, RequestedPoint};
+use kubernetes_objects::selection::{ALL, VOLUMES, parse_resource_args};
 use kubernetes_objects::stored;
 use repository::directory::Repository;
 
 /// Controllers delete these routinely, so their deletions are ignored when `all` is selected.
-const OFTEN_DELETED: &[&str] = &[
+const ROUTINELY_DELETED: &[&str] = &[
     "events",
     "leases",
     "endpointslices",
@@ -22,16 +22,16 @@ const OFTEN_DELETED: &[&str] = &[
 ];
 
 /// A point in time resolved from a query.
-pub(super) struct Before {
-    pub(super) when: When,
+pub(super) struct ResolvedTime {
+    pub(super) when: RequestedPoint,
     /// Whether several objects were deleted individually. Each may have changed between the first
     /// deletion and its own.
     pub(super) is_one_by_one: bool,
 }
 
-impl From<When> for Before {
-    fn from(when: When) -> Self {
-        Before {
+impl From<RequestedPoint> for ResolvedTime {
+    fn from(when: RequestedPoint) -> Self {
+        ResolvedTime {
             when,
             is_one_by_one: false,
         }
@@ -42,9 +42,9 @@ pub(super) fn before_deletion(
     repository: &Repository,
     source: &LocalHistory,
     objects: &ObjectSelector,
-) -> Result<Before> {
-    let changes = Changes::of(repository)?;
-    let all = named(&objects.what).map_err(QueryError::InvalidSelector)?;
+) -> Result<ResolvedTime> {
+    let changes = ChangeHistory::open(repository)?;
+    let all = parse_resource_args(&objects.what).map_err(QueryError::InvalidSelector)?;
     // `kubectl lifeboat restore` always adds volumes to the selection, so ignore them here.
     let is_alone = all.iter().all(|one| one.kind == VOLUMES);
     let all = all.into_iter();
@@ -70,8 +70,8 @@ pub(super) fn before_deletion(
     // A namespace that has been recreated must not hide a later deletion inside it.
     let mut of_one = None;
     if let [name] = names.as_slice() {
-        let keys = source.selection(&of(vec![name.clone()]), When::Newest)?;
-        for key in keys.only_key().unwrap_or_default() {
+        let keys = source.selection(&of(vec![name.clone()]), RequestedPoint::Newest)?;
+        for key in keys.single_object_keys().unwrap_or_default() {
             if let Some(last) = changes.last_deletion(&key)? {
                 if last.is_gone || !is_all {
                     return Ok(last.before.into());
@@ -84,14 +84,14 @@ pub(super) fn before_deletion(
         true => vec![Vec::from_iter(kinds.into_iter().map(|one| one.kind)).join(",")],
         false => names,
     };
-    let selection = source.selection(&of(wanted), When::Newest)?;
+    let selection = source.selection(&of(wanted), RequestedPoint::Newest)?;
     let selects = |key: &[u8], value: &[u8]| {
         let Some(object) = selection.selects(key) else {
-            return Counts::No;
+            return DeletionRelevance::No;
         };
         // Skip these before decoding, because they are numerous and decoding is slow.
-        if is_all && OFTEN_DELETED.contains(&object.resource.as_str()) {
-            return Counts::No;
+        if is_all && ROUTINELY_DELETED.contains(&object.resource.as_str()) {
+            return DeletionRelevance::No;
         }
         let last = stored::read(value, 0).ok().map(|last| last.object);
         let is_owned = || {
@@ -110,9 +110,9 @@ pub(super) fn before_deletion(
             Some(hook.is_some() || object.name.starts_with("sh.helm.release.v1."))
         };
         match has_labels && !(is_all && is_owned() == Some(true)) {
-            false => Counts::No,
-            true if is_all && is_of_helm() == Some(true) => Counts::Beside,
-            true => Counts::Yes,
+            false => DeletionRelevance::No,
+            true if is_all && is_of_helm() == Some(true) => DeletionRelevance::Beside,
+            true => DeletionRelevance::Yes,
         }
     };
     let last = changes.before_last_deletions(&selection.prefixes(), &selects, false)?;
@@ -120,8 +120,8 @@ pub(super) fn before_deletion(
     let newer = match (last, of_one.map(|one| one.ended)) {
         // Deletions up to the end of the namespace's deletion count as part of it.
         (
-            Some(When::Logged { life, revision }),
-            Some(When::Logged {
+            Some(RequestedPoint::Logged { life, revision }),
+            Some(RequestedPoint::Logged {
                 life: of_namespace,
                 revision: ended,
             }),
@@ -129,16 +129,18 @@ pub(super) fn before_deletion(
         (last, _) => last.or(before_namespace),
     };
     if let Some(when) = newer {
-        return Ok(Before {
+        return Ok(ResolvedTime {
             when,
             is_one_by_one: newer == last,
         });
     }
     // The objects may exist again because their namespace was restored.
     if let Some(namespace) = objects.namespace.clone() {
-        let namespace =
-            source.selection(&of(vec![format!("namespace/{namespace}")]), When::Newest)?;
-        for key in namespace.only_key().unwrap_or_default() {
+        let namespace = source.selection(
+            &of(vec![format!("namespace/{namespace}")]),
+            RequestedPoint::Newest,
+        )?;
+        for key in namespace.single_object_keys().unwrap_or_default() {
             if let Some(last) = changes.last_deletion(&key)? {
                 return Ok(last.before.into());
             }
@@ -155,6 +157,6 @@ pub(super) fn before_deletion(
     Err(QueryError::NoDeletions {
         what,
         namespace: objects.namespace.clone(),
-        since: changes.reach().map(|(since, _)| since),
+        since: changes.time_range().map(|(since, _)| since),
     })
 }

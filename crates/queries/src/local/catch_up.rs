@@ -1,8 +1,8 @@
 //! Asks the running backup server to record the newest changes before a query is answered.
 
-use crate::warning::{OnWarning, Warning};
+use crate::warning::{QueryWarning, WarningHandler};
 use jiff::Timestamp;
-use repository::change_log::{ANSWER_WITHIN, ChangeLog, Newest};
+use repository::change_log::{ChangeLog, SYNC_TIMEOUT, SyncOutcome};
 use repository::directory::Repository;
 
 /// Brings the change log up to date unless it already reaches `until` (`None` means now). If the
@@ -10,24 +10,24 @@ use repository::directory::Repository;
 pub(crate) fn catch_up(
     repository: &Repository,
     until: Option<Timestamp>,
-    warn: &OnWarning,
+    warn: &WarningHandler,
 ) -> Option<String> {
-    let log = ChangeLog::of(repository);
-    let reach = || log.reach().ok().flatten();
+    let log = ChangeLog::for_repository(repository);
+    let reach = || log.coverage().ok().flatten();
     let is_known = |until| reach().is_some_and(|reach| until <= reach.until);
     if until.is_some_and(is_known) {
         return None;
     }
-    let Newest::Unknown(problem) = log.read_now(repository, ANSWER_WITHIN) else {
+    let SyncOutcome::Unknown(problem) = log.request_sync(repository, SYNC_TIMEOUT) else {
         return None;
     };
     let since = reach().map_or_else(String::new, |reach| {
-        format!(" since {}", text::time::local(reach.until))
+        format!(" since {}", text::time::format_local(reach.until))
     });
     let warning = format!(
         "warning: changes{since} may be missing because the change log could not be brought up \
          to date: {problem}"
     );
-    warn(Warning::Outdated(warning.clone()));
+    warn(QueryWarning::Outdated(warning.clone()));
     Some(warning)
 }

@@ -2,12 +2,12 @@
 //! from the control-plane archives, the newest first.
 
 use crate::error::{QueryError, Result};
-use crate::warning::{OnWarning, Warning};
-use disk::regular_file::{read_small, text_of};
-use kubernetes_objects::stored::{self, Encryption, Stored, Unreadable};
-use kubernetes_objects::{ENCRYPTION_CONFIGURATION, Keys};
-use repository::directory::{Entry, Repository, RepositoryError};
-use restore::Source;
+use crate::warning::{QueryWarning, WarningHandler};
+use disk::regular_file::{decode_text, read_small};
+use kubernetes_objects::stored::{self, DecodedObject, EncryptionPrefix, ObjectDecodeError};
+use kubernetes_objects::{DecryptionKeys, ENCRYPTION_CONFIGURATION};
+use repository::directory::{Repository, RepositoryEntry, RepositoryError};
+use restore::RestoreSource;
 use std::cell::RefCell;
 use std::collections::{HashSet, VecDeque};
 use std::path::{Path, PathBuf};
@@ -17,31 +17,31 @@ const MAX_FILE_BYTES: u64 = 1 << 20;
 /// Limits the distinct archives searched. They differ only when a control-plane file changes.
 const MAX_ARCHIVES: usize = 100;
 /// Limits the total search time. An archive takes milliseconds unless it contains large files.
-const MAX_TIME: Duration = Duration::from_secs(30);
+const MAX_SEARCH_TIME: Duration = Duration::from_secs(30);
 /// The provider whose keys are never available locally.
 const KMS: &str = "kms";
 
 /// The control-plane archives that have not been searched for keys yet.
-pub(super) struct Archives {
+pub(super) struct ArchiveQueue {
     /// The backups that contain the archives.
     left: VecDeque<PathBuf>,
     read: usize,
     took: Duration,
 }
 
-impl Archives {
+impl ArchiveQueue {
     /// Queues a node's distinct archives, newest first.
-    pub(super) fn of(repository: &Repository) -> Result<Self, RepositoryError> {
+    pub(super) fn from_repository(repository: &Repository) -> Result<Self, RepositoryError> {
         let entries = repository.entries_local_first()?;
         let mut seen = HashSet::new();
         let different = entries.iter().filter(|entry| {
-            let files = entry.record().map(|record| &record.sha256);
+            let files = entry.metadata().map(|record| &record.sha256);
             let mut files = files.into_iter().flatten();
             let archive = files.find(|(name, _)| name.ends_with(".tar.gz"));
             archive.is_some_and(|(_, digest)| seen.insert(digest))
         });
-        let path = |entry: &Entry| repository.root().join(&entry.name);
-        Ok(Archives {
+        let path = |entry: &RepositoryEntry| repository.root().join(&entry.name);
+        Ok(ArchiveQueue {
             left: different.map(path).take(MAX_ARCHIVES).collect(),
             read: 0,
             took: Duration::ZERO,
@@ -49,9 +49,9 @@ impl Archives {
     }
 
     /// Queues the archive of one backup. A bare snapshot has none.
-    pub(super) fn of_one(path: &Path) -> Self {
+    pub(super) fn from_backup(path: &Path) -> Self {
         let backup = path.is_dir().then(|| path.to_path_buf());
-        Archives {
+        ArchiveQueue {
             left: backup.into_iter().collect(),
             read: 0,
             took: Duration::ZERO,
@@ -59,21 +59,24 @@ impl Archives {
     }
 
     /// Adds the next archive's keys. Returns `false` if no archives or no time remain.
-    fn read_next(&mut self, keys: &mut Keys, warn: &OnWarning) -> bool {
-        let next = self.left.pop_front().filter(|_| self.took < MAX_TIME);
+    fn read_next(&mut self, keys: &mut DecryptionKeys, warn: &WarningHandler) -> bool {
+        let next = self
+            .left
+            .pop_front()
+            .filter(|_| self.took < MAX_SEARCH_TIME);
         let Some(backup) = next else {
             return false;
         };
         let start = Instant::now();
-        let files =
-            Source::open(&backup).and_then(|source| source.archived_with(ENCRYPTION_CONFIGURATION));
+        let files = RestoreSource::open(&backup)
+            .and_then(|source| source.search_archived_files(ENCRYPTION_CONFIGURATION));
         match files {
             Ok(files) => {
                 for content in files.into_values() {
-                    keys.add(&text_of(content));
+                    keys.add(&decode_text(content));
                 }
             }
-            Err(error) => warn(Warning::UnreadableArchive {
+            Err(error) => warn(QueryWarning::UnreadableArchive {
                 backup,
                 error: Box::new(error),
             }),
@@ -87,38 +90,45 @@ impl Archives {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum DecodeError {
     #[error("{0}")]
-    Unreadable(Unreadable),
+    Unreadable(ObjectDecodeError),
     #[error(
         "the value is encrypted with {0}. KMS keys are not backed up, so the object can only be \
          read through an API server with access to the KMS"
     )]
-    Kms(Encryption),
+    Kms(EncryptionPrefix),
     #[error(
         "the value is encrypted with {by}, but that key was not found in any control-plane \
          archive ({searched} searched). Run the command on a control-plane node, and use \
          --encryption-config to specify an EncryptionConfiguration file that contains the key"
     )]
-    KeyNotFound { by: Encryption, searched: usize },
+    KeyNotFound {
+        by: EncryptionPrefix,
+        searched: usize,
+    },
 }
 
-pub(super) struct Decoder {
-    known: RefCell<(Keys, Archives)>,
-    warn: OnWarning,
+pub(super) struct ObjectDecoder {
+    known: RefCell<(DecryptionKeys, ArchiveQueue)>,
+    warn: WarningHandler,
 }
 
-impl Decoder {
+impl ObjectDecoder {
     /// `given` is the file passed with `--encryption-config`.
-    pub(super) fn new(given: Option<&Path>, archives: Archives, warn: OnWarning) -> Result<Self> {
-        let mut keys = Keys::default();
+    pub(super) fn new(
+        given: Option<&Path>,
+        archives: ArchiveQueue,
+        warn: WarningHandler,
+    ) -> Result<Self> {
+        let mut keys = DecryptionKeys::default();
         if let Some(path) = given {
-            let text = read_small(path, MAX_FILE_BYTES).map(text_of);
+            let text = read_small(path, MAX_FILE_BYTES).map(decode_text);
             let text =
                 text.map_err(|error| QueryError::ReadEncryptionConfig(path.into(), error))?;
             if !keys.add(&text) {
                 return Err(QueryError::InvalidEncryptionConfig(path.into()));
             }
         }
-        Ok(Decoder {
+        Ok(ObjectDecoder {
             known: RefCell::new((keys, archives)),
             warn,
         })
@@ -130,10 +140,10 @@ impl Decoder {
         key: &[u8],
         value: &[u8],
         revision: i64,
-    ) -> Result<Stored, DecodeError> {
+    ) -> Result<DecodedObject, DecodeError> {
         let read = match stored::read(value, revision) {
-            Err(Unreadable::Encrypted(by)) => {
-                let plain = self.decrypted(key, value, by)?;
+            Err(ObjectDecodeError::Encrypted(by)) => {
+                let plain = self.decrypt(key, value, by)?;
                 stored::read(&plain, revision)
             }
             read => read,
@@ -141,7 +151,12 @@ impl Decoder {
         read.map_err(DecodeError::Unreadable)
     }
 
-    fn decrypted(&self, key: &[u8], value: &[u8], by: Encryption) -> Result<Vec<u8>, DecodeError> {
+    fn decrypt(
+        &self,
+        key: &[u8],
+        value: &[u8],
+        by: EncryptionPrefix,
+    ) -> Result<Vec<u8>, DecodeError> {
         if by.provider == KMS {
             return Err(DecodeError::Kms(by));
         }

@@ -1,43 +1,43 @@
 //! Computes the net change to each object between two points in time.
 
 use super::source::LocalHistory;
-use super::versions::{State, Versions, event};
+use super::versions::{DecodedVersion, VersionReader, describe_change};
 use crate::error::Result;
-use crate::line::{Event, Line};
-use crate::query::{DiffQuery, Sink};
-use history::state_view::Change;
+use crate::line::{ObjectChangeEvent, ResultLine};
+use crate::query::{DiffQuery, LineSink};
+use history::state_view::KeyChange;
 use jiff::Timestamp;
-use kubernetes_objects::Object;
-use kubernetes_objects::stored::Stored;
+use kubernetes_objects::ObjectIdentity;
+use kubernetes_objects::stored::DecodedObject;
 use std::ops::ControlFlow;
 
 /// The accumulated changes to one object during the period.
-struct Between {
-    object: Object,
+struct ObjectDiff {
+    object: ObjectIdentity,
     key: Vec<u8>,
     /// The initial state. `None` if the object did not exist or its state is unknown.
-    first: Option<Stored>,
+    first: Option<DecodedObject>,
     /// Whether the first change in the period created the object.
     is_new: bool,
     /// The creation event, if that was the first change.
-    begin: Option<Event>,
-    last: Option<Last>,
+    begin: Option<ObjectChangeEvent>,
+    last: Option<LastChange>,
 }
 
-struct Last {
+struct LastChange {
     revision: i64,
     is_deletion: bool,
     at: Option<Timestamp>,
     is_exact: bool,
-    state: Option<State>,
+    state: Option<DecodedVersion>,
 }
 
-impl Between {
+impl ObjectDiff {
     /// Returns the net difference as a single event.
-    fn event(self, log: &Versions<'_>) -> Option<Line> {
+    fn into_line(self, log: &VersionReader<'_>) -> Option<ResultLine> {
         let last = self.last?;
         let is_never_seen = last.is_deletion && self.first.is_none();
-        let change = Change {
+        let change = KeyChange {
             key: &self.key,
             life: 0,
             is_before: false,
@@ -55,7 +55,7 @@ impl Between {
             self.first.as_ref(),
         ];
         (!is_never_seen && log.selects(states)).then_some(())?;
-        let mut event = event(&self.object, &change, self.first.as_ref(), state, false)?;
+        let mut event = describe_change(&self.object, &change, self.first.as_ref(), state, false)?;
         // Attribute a creation to its creator, not to the last writer.
         if let Some(begin) = self
             .begin
@@ -63,31 +63,31 @@ impl Between {
         {
             (event.by, event.at, event.is_exact) = (begin.by, begin.at, begin.is_exact);
         }
-        Some(Line::Event(event))
+        Some(ResultLine::Event(event))
     }
 }
 
 /// Sends the net change to each object, in key order.
-pub(super) fn read(source: &LocalHistory, query: &DiffQuery, sink: Sink<'_>) -> Result<()> {
+pub(super) fn read(source: &LocalHistory, query: &DiffQuery, sink: LineSink<'_>) -> Result<()> {
     let since = query.since.unwrap_or(Timestamp::MIN);
     let until = query.until.unwrap_or(Timestamp::MAX);
-    let log = Versions::open(source, &query.objects)?.of_life_at(until);
-    let (gaps, mut reach) = log.known(since);
+    let log = VersionReader::open(source, &query.objects)?.for_incarnation_at(until);
+    let (gaps, mut reach) = log.coverage(since);
     if gaps.into_iter().try_for_each(&mut *sink).is_break() {
         return Ok(());
     }
-    let mut current: Option<Between> = None;
+    let mut current: Option<ObjectDiff> = None;
     let flow = log.each((since, until), &mut |object, change, state| {
         if current
             .as_ref()
             .is_none_or(|current| current.key != change.key)
         {
-            let before = current.take().and_then(|before| before.event(&log));
+            let before = current.take().and_then(|before| before.into_line(&log));
             if before.is_some_and(|line| sink(line).is_break()) {
                 return Ok(ControlFlow::Break(()));
             }
         }
-        let between = current.get_or_insert_with(|| Between {
+        let between = current.get_or_insert_with(|| ObjectDiff {
             object: object.clone(),
             key: change.key.to_vec(),
             first: None,
@@ -100,10 +100,10 @@ pub(super) fn read(source: &LocalHistory, query: &DiffQuery, sink: Sink<'_>) -> 
             return Ok(ControlFlow::Continue(()));
         }
         if between.last.is_none() && change.version == 1 {
-            between.begin = event(object, change, None, state.as_ref(), false);
+            between.begin = describe_change(object, change, None, state.as_ref(), false);
         }
         between.is_new |= between.last.is_none() && between.first.is_none() && change.version == 1;
-        between.last = Some(Last {
+        between.last = Some(LastChange {
             revision: change.revision,
             is_deletion: change.is_deletion,
             at: change.at,
@@ -115,8 +115,8 @@ pub(super) fn read(source: &LocalHistory, query: &DiffQuery, sink: Sink<'_>) -> 
     if flow.is_break() {
         return Ok(());
     }
-    let last = current.and_then(|last| last.event(&log));
-    if let Line::Reach { until: known, .. } = &mut reach {
+    let last = current.and_then(|last| last.into_line(&log));
+    if let ResultLine::Reach { until: known, .. } = &mut reach {
         *known = until.min(*known);
     }
     let _ = last.into_iter().chain([reach]).try_for_each(sink);

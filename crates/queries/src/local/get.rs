@@ -1,48 +1,51 @@
 //! Reads objects as they were at a point in time.
 
-use super::before_deletion::{Before, before_deletion};
-use super::decoder::Decoder;
+use super::before_deletion::{ResolvedTime, before_deletion};
+use super::decoder::ObjectDecoder;
 use super::source::LocalHistory;
 use crate::error::{QueryError, Result};
-use crate::line::{Line, name_of};
-use crate::query::{GetQuery, PointInTime, Sink};
+use crate::line::{ResultLine, wire_name};
+use crate::query::{GetQuery, LineSink, PointInTime};
 use disk::scratch_file::ScratchDir;
-use history::state_view::{About, Changes, Found, KeySetBuilder, PastError, Unsure, When};
+use history::state_view::{
+    ChangeHistory, KeyScope, KeySetBuilder, PastKeyValue, RequestedPoint, StateUncertainty,
+    StateViewError,
+};
 use kubernetes_objects::Selector;
-use kubernetes_objects::selection::{Selection, VOLUMES};
+use kubernetes_objects::selection::{ObjectSelection, VOLUMES};
 use std::cell::Cell;
 use std::ops::ControlFlow;
 use std::path::Path;
 
-fn resolve(source: &LocalHistory, query: &GetQuery) -> Result<Before> {
+fn resolve(source: &LocalHistory, query: &GetQuery) -> Result<ResolvedTime> {
     match (query.at, source.repository()) {
-        (PointInTime::Revision(revision), _) => Ok(When::Revision(revision).into()),
-        (PointInTime::Newest, _) => Ok(When::Newest.into()),
+        (PointInTime::Revision(revision), _) => Ok(RequestedPoint::Revision(revision).into()),
+        (PointInTime::Newest, _) => Ok(RequestedPoint::Newest.into()),
         (_, None) => Err(QueryError::TimeInSnapshot),
         (PointInTime::BeforeDeletion, Some(repository)) => {
             before_deletion(repository, source, &query.objects)
         }
-        (PointInTime::Time(time), Some(_)) => Ok(When::Time(time).into()),
+        (PointInTime::Time(time), Some(_)) => Ok(RequestedPoint::Time(time).into()),
     }
 }
 
 /// Sends the resolved point in time, followed by the objects.
-pub(super) fn read(source: &LocalHistory, query: &GetQuery, each_line: Sink<'_>) -> Result<()> {
+pub(super) fn read(source: &LocalHistory, query: &GetQuery, each_line: LineSink<'_>) -> Result<()> {
     let objects = &query.objects;
     let outdated = source.catch_up(query.at.time());
-    let Before {
+    let ResolvedTime {
         when,
         is_one_by_one,
     } = resolve(source, query)?;
     let selection = source.selection(objects, when)?;
     let prefixes = selection.prefixes();
-    let only_key = selection.only_key();
+    let only_key = selection.single_object_keys();
     let about = match only_key.as_ref().and_then(|keys| keys.first()) {
-        Some(key) => About::Key(key),
-        None => About::Prefixes(&prefixes),
+        Some(key) => KeyScope::Key(key),
+        None => KeyScope::Prefixes(&prefixes),
     };
-    let past = source.past(when, about)?;
-    let mut as_of = Some(Line::AsOf {
+    let past = source.state_at(when, about)?;
+    let mut as_of = Some(ResultLine::AsOf {
         revision: past.revision,
         at: past.at,
         life: past.life.as_ref().map(ToString::to_string),
@@ -60,18 +63,22 @@ pub(super) fn read(source: &LocalHistory, query: &GetQuery, each_line: Sink<'_>)
     };
     let decoder = source.decoder()?;
     let found = Cell::new(0u64);
-    let mut take =
-        |one: Found<'_>| match shown(&selection, objects.selector.as_ref(), &one, &decoder) {
-            None => ControlFlow::Continue(()),
-            Some(line) => {
-                found.set(found.get() + 1);
-                each(line)
-            }
-        };
+    let mut take = |one: PastKeyValue<'_>| match to_line(
+        &selection,
+        objects.selector.as_ref(),
+        &one,
+        &decoder,
+    ) {
+        None => ControlFlow::Continue(()),
+        Some(line) => {
+            found.set(found.get() + 1);
+            each(line)
+        }
+    };
     let scratch = ScratchDir::new(source.repository().map_or(Path::new(""), |one| one.root()));
     let mut changed_later = KeySetBuilder::new(&scratch);
     if let Some(repository) = source.repository().filter(|_| is_one_by_one) {
-        Changes::of(repository)?.deleted_since(when, &prefixes, &mut |one| {
+        ChangeHistory::open(repository)?.for_each_deleted_since(when, &prefixes, &mut |one| {
             // Skip volumes: by the time one is deleted, it has been released from its claim.
             let selected = selection.selects(one.key);
             if selected.is_none_or(|object| object.resource == VOLUMES) {
@@ -81,55 +88,55 @@ pub(super) fn read(source: &LocalHistory, query: &GetQuery, each_line: Sink<'_>)
             take(one)
         })?;
     }
-    let mut unsure = Unsure::default();
+    let mut unsure = StateUncertainty::default();
     match &only_key {
         // The object was already sent in its state just before deletion.
         Some(_) if found.get() > 0 => {}
         Some(keys) => {
             for key in keys {
-                let of_key = past.one(key, &mut take)?;
+                let of_key = past.visit_key(key, &mut take)?;
                 if found.get() > 0 {
                     unsure = of_key;
                     break;
                 }
-                if of_key != Unsure::default() {
+                if of_key != StateUncertainty::default() {
                     unsure = of_key;
                 }
             }
         }
         None => {
             let is_selected = |key: &[u8]| selection.selects(key).is_some();
-            let mut changed_later = changed_later.finish().map_err(PastError::from)?;
+            let mut changed_later = changed_later.finish().map_err(StateViewError::from)?;
             let mut failure = Ok(());
-            unsure = past.each(&prefixes, &is_selected, &mut |one| match changed_later
+            unsure = past.for_each_key(&prefixes, &is_selected, &mut |one| match changed_later
                 .contains(one.key)
             {
                 Ok(true) => ControlFlow::Continue(()),
                 Ok(false) => take(one),
                 Err(error) => {
-                    failure = Err(PastError::from(error));
+                    failure = Err(StateViewError::from(error));
                     ControlFlow::Break(())
                 }
             })?;
             failure?;
         }
     }
-    let is_known = unsure == Unsure::default();
+    let is_known = unsure == StateUncertainty::default();
     if unsure.unknown_count > 0 {
         let names = unsure
             .unknown
             .iter()
             .filter_map(|key| selection.selects(key));
-        let _ = each(Line::Unsure {
-            names: names.map(|object| name_of(&object)).collect(),
+        let _ = each(ResultLine::Unsure {
+            names: names.map(|object| wire_name(&object)).collect(),
             count: unsure.unknown_count,
         });
     }
     if !unsure.missing.is_empty() {
-        let _ = each(Line::Incomplete { of: unsure.missing });
+        let _ = each(ResultLine::Incomplete { of: unsure.missing });
     }
     if is_known && found.get() == 0 {
-        source.look_elsewhere(&past, &selection)?;
+        source.check_empty_result(&past, &selection)?;
     }
     if let Some(as_of) = as_of.take() {
         let _ = each_line(as_of);
@@ -141,12 +148,12 @@ pub(super) fn read(source: &LocalHistory, query: &GetQuery, each_line: Sink<'_>)
 }
 
 /// Converts a key and value to an output line. Returns `None` if the object is not selected.
-fn shown(
-    selection: &Selection,
+fn to_line(
+    selection: &ObjectSelection,
     selector: Option<&Selector>,
-    one: &Found<'_>,
-    decoder: &Decoder,
-) -> Option<Line> {
+    one: &PastKeyValue<'_>,
+    decoder: &ObjectDecoder,
+) -> Option<ResultLine> {
     let object = selection.selects(one.key)?;
     match decoder.read(one.key, one.value, one.revision) {
         Ok(stored) => {
@@ -154,15 +161,15 @@ fn shown(
             let is_beside = object.resource == VOLUMES && selection.parts.len() > 1;
             let is_selected =
                 is_beside || selector.is_none_or(|selector| selector.selects(&stored.object));
-            is_selected.then_some(Line::Object {
+            is_selected.then_some(ResultLine::Object {
                 revision: one.revision,
                 object: stored.object,
                 unknown: stored.unknown,
             })
         }
         // The labels are unreadable too, so the selector cannot be applied.
-        Err(reason) => Some(Line::Unreadable {
-            name: name_of(&object),
+        Err(reason) => Some(ResultLine::Unreadable {
+            name: wire_name(&object),
             reason: reason.to_string(),
         }),
     }

@@ -1,21 +1,21 @@
 //! Lists the newest changes to the selected objects.
 
-use super::newest::Newest;
+use super::newest::NewestEvents;
 use super::source::LocalHistory;
-use super::versions::{Versions, event};
+use super::versions::{VersionReader, describe_change};
 use crate::error::{QueryError, Result};
-use crate::line::Line;
-use crate::query::{LogQuery, Sink};
+use crate::line::ResultLine;
+use crate::query::{LineSink, LogQuery};
 use jiff::Timestamp;
-use kubernetes_objects::stored::Stored;
+use kubernetes_objects::stored::DecodedObject;
 use std::ops::ControlFlow;
 
 /// Sends the most recent changes and the gaps between them, newest first.
-pub(super) fn read(source: &LocalHistory, query: &LogQuery, sink: Sink<'_>) -> Result<()> {
+pub(super) fn read(source: &LocalHistory, query: &LogQuery, sink: LineSink<'_>) -> Result<()> {
     let since = query.since.unwrap_or(Timestamp::MIN);
-    let log = Versions::open(source, &query.objects)?;
-    let mut newest = Newest::new(query.limit, log.scratch());
-    let mut before: Option<(usize, Vec<u8>, Option<Stored>)> = None;
+    let log = VersionReader::open(source, &query.objects)?;
+    let mut newest = NewestEvents::new(query.limit, log.scratch());
+    let mut before: Option<(usize, Vec<u8>, Option<DecodedObject>)> = None;
     let _ = log.each((since, Timestamp::MAX), &mut |object, change, now| {
         let is_same = |life, key: &[u8]| life == change.life && key == change.key;
         let last = before.take().filter(|(life, key, _)| is_same(*life, key));
@@ -25,16 +25,17 @@ pub(super) fn read(source: &LocalHistory, query: &LogQuery, sink: Sink<'_>) -> R
                 now.as_ref().and_then(|now| now.as_ref().ok()),
                 last.as_ref(),
             ])
-            && let Some(event) = event(object, change, last.as_ref(), now.as_ref(), query.status)
+            && let Some(event) =
+                describe_change(object, change, last.as_ref(), now.as_ref(), query.status)
         {
             newest.add(change.life, event).map_err(QueryError::Sort)?;
         }
         before = Some((change.life, change.key.to_vec(), now.and_then(Result::ok)));
         Ok(ControlFlow::Continue(()))
     })?;
-    let (gaps, mut reach) = log.known(since);
-    if let Line::Reach { left_out, .. } = &mut reach {
-        *left_out = newest.left_out();
+    let (gaps, mut reach) = log.coverage(since);
+    if let ResultLine::Reach { left_out, .. } = &mut reach {
+        *left_out = newest.omitted_count();
     }
     let mut lines = newest.finish(gaps).map_err(QueryError::Sort)?;
     while let Some(line) = lines.next().map_err(QueryError::Sort)? {

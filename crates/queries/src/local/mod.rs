@@ -15,22 +15,22 @@ mod top;
 mod upgrade_scan;
 mod versions;
 
-pub use source::{LocalHistory, LocalOptions};
+pub use source::{LocalHistory, LocalHistoryOptions};
 pub use upgrade_scan::check_upgrade;
 
 use crate::error::{QueryError, Result};
-use crate::line::Top;
-use crate::query::{DiffQuery, GetQuery, History, LogQuery, Sink};
-use upgrade_check::{Answer, Version};
+use crate::line::TopReport;
+use crate::query::{ClusterHistory, DiffQuery, GetQuery, LineSink, LogQuery};
+use upgrade_check::{KubernetesVersion, UpgradeReport};
 
-impl History for LocalHistory {
+impl ClusterHistory for LocalHistory {
     type Error = QueryError;
 
-    fn get(&self, query: &GetQuery, sink: Sink<'_>) -> Result<()> {
+    fn get(&self, query: &GetQuery, sink: LineSink<'_>) -> Result<()> {
         get::read(self, query, sink)
     }
 
-    fn log(&self, query: &LogQuery, sink: Sink<'_>) -> Result<()> {
+    fn log(&self, query: &LogQuery, sink: LineSink<'_>) -> Result<()> {
         if !query.sum {
             return log::read(self, query, sink);
         }
@@ -42,15 +42,15 @@ impl History for LocalHistory {
         self.diff(&query, sink)
     }
 
-    fn diff(&self, query: &DiffQuery, sink: Sink<'_>) -> Result<()> {
+    fn diff(&self, query: &DiffQuery, sink: LineSink<'_>) -> Result<()> {
         diff::read(self, query, sink)
     }
 
-    fn top(&self) -> Result<Top> {
+    fn top(&self) -> Result<TopReport> {
         top::read(self)
     }
 
-    fn upgrade_check(&self, to: Option<Version>) -> Result<Answer> {
+    fn upgrade_check(&self, to: Option<KubernetesVersion>) -> Result<UpgradeReport> {
         self.catch_up(None);
         check_upgrade(self, to)
     }

@@ -1,14 +1,14 @@
 //! Selects the newest events for `log`. Up to 65,535 can be asked for, each with old and new
 //! values, so they are kept in a sorter, which spills to temporary files.
 
-use crate::line::{Event, Line};
+use crate::line::{ObjectChangeEvent, ResultLine};
 use disk::scratch_file::ScratchDir;
-use etcd_file::sorter::{Sorted, Sorter, descending};
+use etcd_file::sorter::{SortedRecords, Sorter, descending};
 use jiff::Timestamp;
 use serde_json::Value;
 use std::io;
 
-pub(super) struct Newest<'s> {
+pub(super) struct NewestEvents<'s> {
     scratch: &'s ScratchDir,
     limit: u64,
     /// Sorted by incarnation and revision, newest first. Holds fewer than twice the limit.
@@ -19,28 +19,28 @@ pub(super) struct Newest<'s> {
     seen_count: u64,
 }
 
-impl<'s> Newest<'s> {
+impl<'s> NewestEvents<'s> {
     pub(super) fn new(limit: u16, scratch: &'s ScratchDir) -> Self {
-        Newest {
+        NewestEvents {
             scratch,
             limit: limit.into(),
-            kept: Sorter::of_all(scratch),
+            kept: Sorter::keep_all(scratch),
             kept_count: 0,
             cutoff: None,
             seen_count: 0,
         }
     }
 
-    pub(super) fn add(&mut self, life: usize, event: Event) -> io::Result<()> {
+    pub(super) fn add(&mut self, life: usize, event: ObjectChangeEvent) -> io::Result<()> {
         self.seen_count += 1;
         let key = [life as i64, event.revision].map(descending).concat();
         if self.cutoff.as_ref().is_some_and(|cutoff| key >= *cutoff) {
             return Ok(());
         }
-        self.kept.push(&key, &encode(Line::Event(event))?)?;
+        self.kept.push(&key, &encode(ResultLine::Event(event))?)?;
         self.kept_count += 1;
         if self.kept_count >= 2 * self.limit {
-            let all = std::mem::replace(&mut self.kept, Sorter::of_all(self.scratch));
+            let all = std::mem::replace(&mut self.kept, Sorter::keep_all(self.scratch));
             let mut all = all.finish()?;
             for _ in 0..self.limit {
                 if let Some((key, line)) = all.next()? {
@@ -54,25 +54,25 @@ impl<'s> Newest<'s> {
     }
 
     /// Returns the number of events dropped because of the limit.
-    pub(super) fn left_out(&self) -> u64 {
+    pub(super) fn omitted_count(&self) -> u64 {
         self.seen_count.saturating_sub(self.limit)
     }
 
     /// Returns the kept events and the gaps in time order, newest first.
-    pub(super) fn finish(self, gaps: Vec<Line>) -> io::Result<Lines> {
-        let mut by_time = Sorter::of_all(self.scratch);
-        let mut push = |line: Line| {
-            let (at, revision) = line.at().map_or((i64::MIN, 0), |(at, revision)| {
+    pub(super) fn finish(self, gaps: Vec<ResultLine>) -> io::Result<SortedLines> {
+        let mut by_time = Sorter::keep_all(self.scratch);
+        let mut push = |line: ResultLine| {
+            let (at, revision) = line.sort_key().map_or((i64::MIN, 0), |(at, revision)| {
                 (at.as_microsecond(), revision)
             });
             let key = [at, revision].map(descending).concat();
             by_time.push(&key, &encode(line)?)
         };
         gaps.into_iter().try_for_each(&mut push)?;
-        let mut by_revision = Lines(self.kept.finish()?);
+        let mut by_revision = SortedLines(self.kept.finish()?);
         let mut next = Timestamp::MAX;
         for _ in 0..self.limit {
-            let Some(Line::Event(mut event)) = by_revision.next()? else {
+            let Some(ResultLine::Event(mut event)) = by_revision.next()? else {
                 break;
             };
             // A change was made before all that follow it, so a later exact time bounds an
@@ -82,24 +82,24 @@ impl<'s> Newest<'s> {
                 Some(at) => *at = next.min(*at),
                 None => {}
             }
-            push(Line::Event(event))?;
+            push(ResultLine::Event(event))?;
         }
-        Ok(Lines(by_time.finish()?))
+        Ok(SortedLines(by_time.finish()?))
     }
 }
 
-pub(super) struct Lines(Sorted);
+pub(super) struct SortedLines(SortedRecords);
 
-impl Lines {
-    pub(super) fn next(&mut self) -> io::Result<Option<Line>> {
+impl SortedLines {
+    pub(super) fn next(&mut self) -> io::Result<Option<ResultLine>> {
         let next = self.0.next()?.map(|(_, line)| decode(line));
         Ok(next.transpose()?)
     }
 }
 
-fn values(line: &mut Line) -> impl Iterator<Item = &mut Option<Value>> {
+fn field_values(line: &mut ResultLine) -> impl Iterator<Item = &mut Option<Value>> {
     let fields = match line {
-        Line::Event(event) => event.fields.as_mut_slice(),
+        ResultLine::Event(event) => event.fields.as_mut_slice(),
         _ => &mut [],
     };
     fields
@@ -109,16 +109,16 @@ fn values(line: &mut Line) -> impl Iterator<Item = &mut Option<Value>> {
 
 /// Values are encoded as strings. Otherwise `null` would be read back as a missing value, and a
 /// deeply nested one would exceed the parser's recursion limit.
-fn encode(mut line: Line) -> serde_json::Result<Vec<u8>> {
-    for value in values(&mut line).flatten() {
+fn encode(mut line: ResultLine) -> serde_json::Result<Vec<u8>> {
+    for value in field_values(&mut line).flatten() {
         *value = value.to_string().into();
     }
     serde_json::to_vec(&line)
 }
 
-fn decode(bytes: &[u8]) -> serde_json::Result<Line> {
+fn decode(bytes: &[u8]) -> serde_json::Result<ResultLine> {
     let mut line = serde_json::from_slice(bytes)?;
-    for value in values(&mut line).flatten() {
+    for value in field_values(&mut line).flatten() {
         *value = serde_json::from_str(value.as_str().unwrap_or_default())?;
     }
     Ok(line)
@@ -130,7 +130,7 @@ mod tests {
     use kubernetes_objects::FieldChange;
 
     #[test]
-    fn the_newest_events_are_kept_with_their_exact_values() {
+    fn keeps_newest_events_with_exact_values() {
         let dir = tempfile::tempdir().unwrap();
         let scratch = ScratchDir::new(dir.path());
         let nested = (0..126).fold(Value::Null, |inner, _| vec![inner].into());
@@ -139,9 +139,9 @@ mod tests {
             from: Some(Value::Null),
             to: Some(nested),
         }];
-        let mut newest = Newest::new(7, &scratch);
+        let mut newest = NewestEvents::new(7, &scratch);
         for revision in (0..100).map(|number| number * 37 % 100) {
-            let event = Event {
+            let event = ObjectChangeEvent {
                 name: "web".into(),
                 revision,
                 at: Timestamp::from_second(revision).ok(),
@@ -153,10 +153,10 @@ mod tests {
             };
             newest.add(0, event).unwrap();
         }
-        assert_eq!(newest.left_out(), 93);
+        assert_eq!(newest.omitted_count(), 93);
         let mut lines = newest.finish(Vec::new()).unwrap();
         let mut revisions = Vec::new();
-        while let Some(Line::Event(event)) = lines.next().unwrap() {
+        while let Some(ResultLine::Event(event)) = lines.next().unwrap() {
             assert_eq!(event.fields, fields);
             revisions.push(event.revision);
         }

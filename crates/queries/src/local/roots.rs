@@ -2,99 +2,106 @@
 //! each with its own `--etcd-prefix`.
 
 use crate::error::{QueryError, Result};
-use disk::regular_file::LocalFile;
-use history::state_view::{Changes, Found, Past};
+use disk::regular_file::RegularFile;
+use history::state_view::{ChangeHistory, PastKeyValue, StateView};
 use jiff::Timestamp;
-use kubernetes_objects::selection::{Roots, USUAL_ROOTS, begins_with_usual_root};
+use kubernetes_objects::selection::{DEFAULT_KEY_ROOTS, KeyRoots, starts_with_default_root};
 use repository::directory::Repository;
 use std::cell::RefCell;
 use std::ops::ControlFlow;
 
 /// The maximum number of roots listed in a message.
-const NAMED: usize = 5;
+const MAX_LISTED_ROOTS: usize = 5;
 
 /// Checks an empty result, and fails if the objects are under other roots. `given` is the root that
 /// the user chose.
-pub(super) fn look_elsewhere(
+pub(super) fn check_other_roots(
     given: Option<&str>,
-    past: &Past,
+    past: &StateView,
     roots: &[String],
     is_everything: bool,
 ) -> Result<()> {
     if !is_everything && given.is_none() {
         return Ok(());
     }
-    let (own, others): (Vec<_>, Vec<_>) = all(past)?
+    let (own, others): (Vec<_>, Vec<_>) = scan_roots(past)?
         .into_iter()
         .partition(|root| roots.contains(root));
     if others.is_empty() || (!is_everything && !own.is_empty()) {
         return Ok(());
     }
     Err(QueryError::WrongPrefix {
-        prefix: given.map(name),
-        others: names(&others),
+        prefix: given.map(display_root),
+        others: display_roots(&others),
     })
 }
 
-pub(super) fn usual() -> Vec<String> {
-    USUAL_ROOTS.map(str::to_string).to_vec()
+pub(super) fn default_roots() -> Vec<String> {
+    DEFAULT_KEY_ROOTS.map(str::to_string).to_vec()
 }
 
 /// Detects the roots to search, in order, when the user specifies none.
-pub(super) fn of_one_server(past: &Past, repository: Option<&Repository>) -> Result<Vec<String>> {
-    let file = LocalFile::open(&past.source().path);
-    if file.is_ok_and(|file| begins_with_usual_root(&file)) {
-        return Ok(usual());
+pub(super) fn detect_roots(
+    past: &StateView,
+    repository: Option<&Repository>,
+) -> Result<Vec<String>> {
+    let file = RegularFile::open(&past.source().path);
+    if file.is_ok_and(|file| starts_with_default_root(&file)) {
+        return Ok(default_roots());
     }
-    let mut found = all(past)?;
+    let mut found = scan_roots(past)?;
     if let Some(repository) = repository.filter(|_| found.is_empty()) {
         // All objects may have been deleted.
-        found = changed(repository)?;
+        found = roots_in_change_log(repository)?;
     }
-    let is_usual = |root: &String| USUAL_ROOTS.contains(&root.as_str());
+    let is_usual = |root: &String| DEFAULT_KEY_ROOTS.contains(&root.as_str());
     match found.as_slice() {
-        [] => Ok(usual()),
-        several if several.iter().any(is_usual) => Ok(usual()),
+        [] => Ok(default_roots()),
+        several if several.iter().any(is_usual) => Ok(default_roots()),
         [_] => Ok(found),
-        several => Err(QueryError::AmbiguousPrefix(names(several))),
+        several => Err(QueryError::AmbiguousPrefix(display_roots(several))),
     }
 }
 
 /// Returns all roots, including those of recently deleted objects. Reads every key.
-fn all(past: &Past) -> Result<Vec<String>> {
-    let roots = RefCell::new(Roots::default());
+fn scan_roots(past: &StateView) -> Result<Vec<String>> {
+    let roots = RefCell::new(KeyRoots::default());
     let see = |key: &[u8]| {
-        roots.borrow_mut().see(key);
+        roots.borrow_mut().observe(key);
         false
     };
-    let nothing = &mut |_: Found<'_>| ControlFlow::Continue(());
-    past.each(&[Vec::new()], &see, nothing)?;
-    Ok(roots.into_inner().all())
+    let nothing = &mut |_: PastKeyValue<'_>| ControlFlow::Continue(());
+    past.for_each_key(&[Vec::new()], &see, nothing)?;
+    Ok(roots.into_inner().into_sorted())
 }
 
 /// Returns the roots in the change log. Reads the entire log.
-fn changed(repository: &Repository) -> Result<Vec<String>> {
-    let mut roots = Roots::default();
+fn roots_in_change_log(repository: &Repository) -> Result<Vec<String>> {
+    let mut roots = KeyRoots::default();
     let always = (Timestamp::MIN, Timestamp::MAX);
-    Changes::of(repository)?.each(b"", always, &mut |change| {
-        roots.see(change.key);
+    ChangeHistory::open(repository)?.for_each_change(b"", always, &mut |change| {
+        roots.observe(change.key);
         ControlFlow::Continue(())
     })?;
-    Ok(roots.all())
+    Ok(roots.into_sorted())
 }
 
 /// Formats a root as a value for `--etcd-prefix`.
-pub(super) fn name(root: &str) -> String {
+pub(super) fn display_root(root: &str) -> String {
     match root.trim_end_matches('/') {
         "" => "/".into(),
         name => text::escape::one_line(name),
     }
 }
 
-fn names(roots: &[String]) -> String {
-    let named: Vec<_> = roots.iter().take(NAMED).map(|root| name(root)).collect();
+fn display_roots(roots: &[String]) -> String {
+    let named: Vec<_> = roots
+        .iter()
+        .take(MAX_LISTED_ROOTS)
+        .map(|root| display_root(root))
+        .collect();
     let named = named.join(", ");
-    match roots.len().saturating_sub(NAMED) {
+    match roots.len().saturating_sub(MAX_LISTED_ROOTS) {
         0 => named,
         more => format!("{named} and {more} more"),
     }

@@ -1,7 +1,7 @@
 //! Adds up sizes and changes by resource and namespace for `top`, in bounded memory. A cluster with
 //! 10,000 namespaces has hundreds of thousands of such groups.
 
-use crate::line::Used;
+use crate::line::ResourceUsage;
 use disk::scratch_file::ScratchDir;
 use etcd_file::sorter::Sorter;
 use serde::{Deserialize, Serialize};
@@ -17,22 +17,22 @@ const MAX_GROUPS: usize = 5000;
 /// One API server's objects of one resource in one namespace. `etcd_prefix` is `None` for a default
 /// prefix.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) struct Group {
+pub(super) struct UsageGroup {
     pub(super) etcd_prefix: Option<String>,
     pub(super) resource: String,
     pub(super) namespace: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
-pub(super) struct Counts {
+pub(super) struct UsageCounts {
     pub(super) objects: u64,
     pub(super) bytes: u64,
     pub(super) changes: u64,
     pub(super) changed_bytes: u64,
 }
 
-impl Counts {
-    fn add(&mut self, other: Counts) {
+impl UsageCounts {
+    fn add(&mut self, other: UsageCounts) {
         self.objects += other.objects;
         self.bytes += other.bytes;
         self.changes += other.changes;
@@ -41,23 +41,23 @@ impl Counts {
 }
 
 /// A group, and the field manager that made the changes.
-type Key = (Group, Option<String>);
+type TallyKey = (UsageGroup, Option<String>);
 
-pub(super) struct Tally<'s> {
-    recent: BTreeMap<Key, Counts>,
+pub(super) struct UsageTally<'s> {
+    recent: BTreeMap<TallyKey, UsageCounts>,
     /// An error is kept for the end, because counts come from callbacks that cannot fail.
     spilled: io::Result<Sorter<'s>>,
 }
 
-impl<'s> Tally<'s> {
+impl<'s> UsageTally<'s> {
     pub(super) fn new(scratch: &'s ScratchDir) -> Self {
-        Tally {
+        UsageTally {
             recent: BTreeMap::new(),
-            spilled: Ok(Sorter::of_all(scratch)),
+            spilled: Ok(Sorter::keep_all(scratch)),
         }
     }
 
-    pub(super) fn add(&mut self, group: Group, writer: Option<&str>, counts: Counts) {
+    pub(super) fn add(&mut self, group: UsageGroup, writer: Option<&str>, counts: UsageCounts) {
         let key = (group, writer.map(str::to_string));
         self.recent.entry(key).or_default().add(counts);
         if self.recent.len() >= MAX_GROUPS {
@@ -80,15 +80,15 @@ impl<'s> Tally<'s> {
     }
 
     /// Returns the largest groups in descending order, followed by the rest summed by resource.
-    pub(super) fn finish(mut self) -> io::Result<Vec<Used>> {
+    pub(super) fn finish(mut self) -> io::Result<Vec<ResourceUsage>> {
         self.spill();
         let mut sorted = self.spilled?.finish()?;
-        let mut largest = Largest::default();
-        let mut current: Option<(Group, Sum)> = None;
+        let mut largest = LargestGroups::default();
+        let mut current: Option<(UsageGroup, GroupTotal)> = None;
         while let Some((key, counts)) = sorted.next()? {
-            let (group, writer): Key = serde_json::from_slice(key)?;
+            let (group, writer): TallyKey = serde_json::from_slice(key)?;
             largest.extend(current.take_if(|(known, _)| *known != group));
-            let (_, sum) = current.get_or_insert_with(|| (group, Sum::default()));
+            let (_, sum) = current.get_or_insert_with(|| (group, GroupTotal::default()));
             sum.add(writer, serde_json::from_slice(counts)?);
         }
         largest.extend(current);
@@ -98,15 +98,15 @@ impl<'s> Tally<'s> {
 
 /// The total for one group. Counts must be added in writer order.
 #[derive(Default)]
-struct Sum {
-    counts: Counts,
+struct GroupTotal {
+    counts: UsageCounts,
     /// A writer, and its number of changes.
     current: (Option<String>, u64),
     busiest: (Option<String>, u64),
 }
 
-impl Sum {
-    fn add(&mut self, writer: Option<String>, counts: Counts) {
+impl GroupTotal {
+    fn add(&mut self, writer: Option<String>, counts: UsageCounts) {
         self.counts.add(counts);
         if self.current.0 != writer {
             self.current = (writer, 0);
@@ -119,13 +119,13 @@ impl Sum {
 }
 
 #[derive(Default)]
-struct Largest {
-    listed: BTreeMap<(Reverse<u64>, Group), Sum>,
-    rest: BTreeMap<Group, Sum>,
+struct LargestGroups {
+    listed: BTreeMap<(Reverse<u64>, UsageGroup), GroupTotal>,
+    rest: BTreeMap<UsageGroup, GroupTotal>,
 }
 
-impl Largest {
-    fn extend(&mut self, group: Option<(Group, Sum)>) {
+impl LargestGroups {
+    fn extend(&mut self, group: Option<(UsageGroup, GroupTotal)>) {
         let Some((group, sum)) = group else { return };
         let size = Reverse(sum.counts.bytes + sum.counts.changed_bytes);
         self.listed.insert((size, group), sum);
@@ -141,13 +141,13 @@ impl Largest {
         }
     }
 
-    fn finish(self) -> Vec<Used> {
+    fn finish(self) -> Vec<ResourceUsage> {
         let listed = self
             .listed
             .into_iter()
             .map(|((_, group), sum)| (group, sum));
         let all = listed.chain(self.rest);
-        all.map(|(group, sum)| Used {
+        all.map(|(group, sum)| ResourceUsage {
             etcd_prefix: group.etcd_prefix,
             resource: group.resource,
             namespace: group.namespace,
@@ -166,22 +166,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_largest_groups_and_the_totals_are_exact_with_more_groups_than_are_listed() {
+    fn totals_stay_exact_beyond_group_limit() {
         let dir = tempfile::tempdir().unwrap();
         let scratch = ScratchDir::new(dir.path());
-        let mut tally = Tally::new(&scratch);
+        let mut tally = UsageTally::new(&scratch);
         let groups = MAX_GROUPS as u64 + 500;
         for writer in [Some("helm"), None, Some("argo"), None, Some("helm"), None] {
             for number in 0..groups {
-                let group = Group {
+                let group = UsageGroup {
                     etcd_prefix: None,
                     resource: "pods".into(),
                     namespace: Some(number.to_string()),
                 };
-                let counts = Counts {
+                let counts = UsageCounts {
                     changes: 1,
                     changed_bytes: number,
-                    ..Counts::default()
+                    ..UsageCounts::default()
                 };
                 tally.add(group, writer, counts);
             }

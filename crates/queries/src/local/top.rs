@@ -1,86 +1,92 @@
 //! Measures which resources use the most space in etcd, and who writes them.
 
-use super::roots::{look_elsewhere, name};
+use super::roots::{check_other_roots, display_root};
 use super::source::LocalHistory;
-use super::tally::{Counts, Group, OTHERS, Tally};
+use super::tally::{OTHERS, UsageCounts, UsageGroup, UsageTally};
 use crate::error::{QueryError, Result};
-use crate::line::{Fill, Top};
+use crate::line::{DatabaseUsage, TopReport};
 use disk::scratch_file::ScratchDir;
-use history::state_view::{About, Changes, Past, When};
+use history::state_view::{ChangeHistory, KeyScope, RequestedPoint, StateView};
 use jiff::{SignedDuration, Timestamp};
-use kubernetes_objects::selection::{Part, Selection, USUAL_ROOTS, root_of};
-use kubernetes_objects::{last_writer, object_of};
+use kubernetes_objects::selection::{
+    DEFAULT_KEY_ROOTS, ObjectSelection, SelectionTerm, infer_root,
+};
+use kubernetes_objects::{last_writer, parse_object_key};
 use std::ops::ControlFlow;
 
 const DAY: SignedDuration = SignedDuration::from_hours(24);
 
 /// `chosen` selects the objects under the prefix that the user specified.
-fn group_of(key: &[u8], chosen: Option<&Selection>) -> Group {
+fn group_for_key(key: &[u8], chosen: Option<&ObjectSelection>) -> UsageGroup {
     let root = match chosen {
         Some(chosen) => chosen.roots.first().map(String::as_str),
-        None => root_of(key),
+        None => infer_root(key),
     };
-    let root = root.filter(|root| !USUAL_ROOTS.contains(root));
+    let root = root.filter(|root| !DEFAULT_KEY_ROOTS.contains(root));
     let object = match chosen {
         Some(chosen) => chosen.selects(key),
-        None => object_of(key, ""),
+        None => parse_object_key(key, ""),
     };
     let (resource, namespace) = object.map_or((OTHERS.into(), None), |object| {
         (object.resource, object.namespace)
     });
-    Group {
-        etcd_prefix: root.map(name),
+    UsageGroup {
+        etcd_prefix: root.map(display_root),
         resource,
         namespace,
     }
 }
 
 /// Computes usage from the newest backup and the change log, largest group first.
-pub(super) fn read(source: &LocalHistory) -> Result<Top> {
+pub(super) fn read(source: &LocalHistory) -> Result<TopReport> {
     let repository = source.repository().ok_or(QueryError::ChangesInSnapshot)?;
     source.catch_up(None);
     let scratch = ScratchDir::new(repository.root());
-    let mut tally = Tally::new(&scratch);
-    let chosen = source.root.clone().map(|root| Selection {
+    let mut tally = UsageTally::new(&scratch);
+    let chosen = source.root.clone().map(|root| ObjectSelection {
         roots: vec![root],
-        parts: vec![Part {
+        parts: vec![SelectionTerm {
             resource: None,
             name: None,
         }],
         namespace: None,
     });
     let chosen = chosen.as_ref();
-    let everything = chosen.map_or_else(|| vec![Vec::new()], Selection::prefixes);
-    let past = Past::open(repository, When::Newest, About::Prefixes(&everything))?;
-    past.each(&everything, &|_| true, &mut |one| {
-        let counts = Counts {
+    let everything = chosen.map_or_else(|| vec![Vec::new()], ObjectSelection::prefixes);
+    let past = StateView::open(
+        repository,
+        RequestedPoint::Newest,
+        KeyScope::Prefixes(&everything),
+    )?;
+    past.for_each_key(&everything, &|_| true, &mut |one| {
+        let counts = UsageCounts {
             objects: 1,
             bytes: (one.key.len() + one.value.len()) as u64,
-            ..Counts::default()
+            ..UsageCounts::default()
         };
-        tally.add(group_of(one.key, chosen), None, counts);
+        tally.add(group_for_key(one.key, chosen), None, counts);
         ControlFlow::Continue(())
     })?;
-    let changes = Changes::of(repository)?;
+    let changes = ChangeHistory::open(repository)?;
     let at = past.at.unwrap_or(Timestamp::UNIX_EPOCH);
-    let (first, until) = changes.reach().unwrap_or((at, at));
+    let (first, until) = changes.time_range().unwrap_or((at, at));
     let since = until.checked_sub(DAY).unwrap_or(first).max(first);
     let decoder = source.decoder()?;
     let root = everything.first().map_or(&[][..], Vec::as_slice);
-    changes.each(root, (since, Timestamp::MAX), &mut |change| {
+    changes.for_each_change(root, (since, Timestamp::MAX), &mut |change| {
         if change.is_before {
             return ControlFlow::Continue(());
         }
         let value = change.value.unwrap_or_default();
-        let counts = Counts {
+        let counts = UsageCounts {
             changes: 1,
             changed_bytes: (change.key.len() + value.len()) as u64,
-            ..Counts::default()
+            ..UsageCounts::default()
         };
         let read = decoder.read(change.key, value, change.revision).ok();
         let writer = read.as_ref().and_then(|read| last_writer(&read.object));
         tally.add(
-            group_of(change.key, chosen),
+            group_for_key(change.key, chosen),
             writer.map(|(by, _)| by),
             counts,
         );
@@ -88,12 +94,12 @@ pub(super) fn read(source: &LocalHistory) -> Result<Top> {
     })?;
     let all = tally.finish().map_err(QueryError::Tally)?;
     if let Some(chosen) = chosen.filter(|_| all.is_empty()) {
-        look_elsewhere(source.root.as_deref(), &past, &chosen.roots, false)?;
+        check_other_roots(source.root.as_deref(), &past, &chosen.roots, false)?;
     }
-    Ok(Top {
+    Ok(TopReport {
         since,
         until,
-        database: Fill::of(repository)?,
+        database: DatabaseUsage::from_backups(repository)?,
         all,
     })
 }

@@ -1,42 +1,45 @@
 //! Reads the versions of the selected objects from the change log, and describes each change.
 
-use super::decoder::{DecodeError, Decoder};
+use super::decoder::{DecodeError, ObjectDecoder};
 use super::source::LocalHistory;
 use crate::error::{QueryError, Result};
-use crate::line::{Event, Line, name_of};
+use crate::line::{ObjectChangeEvent, ResultLine, wire_name};
 use crate::query::ObjectSelector;
 use disk::scratch_file::ScratchDir;
-use history::state_view::{Change, Changes, When};
+use history::state_view::{ChangeHistory, KeyChange, RequestedPoint};
 use jiff::Timestamp;
-use kubernetes_objects::selection::Selection;
-use kubernetes_objects::stored::Stored;
-use kubernetes_objects::{Object, Selector, difference, last_writer};
+use kubernetes_objects::selection::ObjectSelection;
+use kubernetes_objects::stored::DecodedObject;
+use kubernetes_objects::{ObjectIdentity, Selector, diff_fields, last_writer};
 use serde_json::Value;
 use std::ops::ControlFlow;
 
 /// The object after a change, or why it is unreadable.
-pub(super) type State = Result<Stored, DecodeError>;
+pub(super) type DecodedVersion = Result<DecodedObject, DecodeError>;
 
-pub(super) type EachVersion<'e> =
-    &'e mut dyn FnMut(&Object, &Change<'_>, Option<State>) -> Result<ControlFlow<()>>;
+pub(super) type VersionVisitor<'e> = &'e mut dyn FnMut(
+    &ObjectIdentity,
+    &KeyChange<'_>,
+    Option<DecodedVersion>,
+) -> Result<ControlFlow<()>>;
 
-pub(super) struct Versions<'s> {
-    changes: Changes,
-    selection: Selection,
+pub(super) struct VersionReader<'s> {
+    changes: ChangeHistory,
+    selection: ObjectSelection,
     selector: Option<Selector>,
     source: &'s LocalHistory,
-    decoder: Decoder,
+    decoder: ObjectDecoder,
     reach: (Timestamp, Timestamp),
 }
 
-impl<'s> Versions<'s> {
+impl<'s> VersionReader<'s> {
     pub(super) fn open(source: &'s LocalHistory, objects: &ObjectSelector) -> Result<Self> {
         let repository = source.repository().ok_or(QueryError::ChangesInSnapshot)?;
         source.catch_up(None);
-        let changes = Changes::of(repository)?;
-        let reach = changes.reach().ok_or(QueryError::EmptyChangeLog)?;
-        Ok(Versions {
-            selection: source.selection(objects, When::Newest)?,
+        let changes = ChangeHistory::open(repository)?;
+        let reach = changes.time_range().ok_or(QueryError::EmptyChangeLog)?;
+        Ok(VersionReader {
+            selection: source.selection(objects, RequestedPoint::Newest)?,
             selector: objects.selector.clone(),
             decoder: source.decoder()?,
             changes,
@@ -46,9 +49,9 @@ impl<'s> Versions<'s> {
     }
 
     /// Restricts the history to the incarnation that was current at `time`.
-    pub(super) fn of_life_at(mut self, time: Timestamp) -> Self {
-        self.changes = self.changes.of_life_at(time);
-        self.reach = self.changes.reach().unwrap_or(self.reach);
+    pub(super) fn for_incarnation_at(mut self, time: Timestamp) -> Self {
+        self.changes = self.changes.limit_to_incarnation_at(time);
+        self.reach = self.changes.time_range().unwrap_or(self.reach);
         self
     }
 
@@ -57,27 +60,28 @@ impl<'s> Versions<'s> {
     pub(super) fn each(
         &self,
         between: (Timestamp, Timestamp),
-        each: EachVersion<'_>,
+        each: VersionVisitor<'_>,
     ) -> Result<ControlFlow<()>> {
         let mut is_nothing = true;
         for prefix in self.selection.prefixes() {
             let mut result = Ok(ControlFlow::Continue(()));
-            self.changes.each(&prefix, between, &mut |change| {
-                if matches!(result, Ok(ControlFlow::Continue(())))
-                    && let Some(object) = self.selection.selects(change.key)
-                {
-                    is_nothing = false;
-                    let read = |value| self.decoder.read(change.key, value, change.revision);
-                    result = each(&object, &change, change.value.map(read));
-                }
-                *result.as_ref().unwrap_or(&ControlFlow::Break(()))
-            })?;
+            self.changes
+                .for_each_change(&prefix, between, &mut |change| {
+                    if matches!(result, Ok(ControlFlow::Continue(())))
+                        && let Some(object) = self.selection.selects(change.key)
+                    {
+                        is_nothing = false;
+                        let read = |value| self.decoder.read(change.key, value, change.revision);
+                        result = each(&object, &change, change.value.map(read));
+                    }
+                    *result.as_ref().unwrap_or(&ControlFlow::Break(()))
+                })?;
             if result?.is_break() {
                 return Ok(ControlFlow::Break(()));
             }
         }
         if is_nothing {
-            self.source.look_elsewhere_for_changes(&self.selection)?;
+            self.source.check_empty_changes(&self.selection)?;
         }
         Ok(ControlFlow::Continue(()))
     }
@@ -87,25 +91,27 @@ impl<'s> Versions<'s> {
     }
 
     /// Returns whether either state matches the label selector. A deletion has only the old state.
-    pub(super) fn selects(&self, states: [Option<&Stored>; 2]) -> bool {
+    pub(super) fn selects(&self, states: [Option<&DecodedObject>; 2]) -> bool {
         let mut states = states.into_iter().flatten();
         let selector = self.selector.as_ref();
         selector.is_none_or(|selector| states.any(|state| selector.selects(&state.object)))
     }
 
     /// Returns the gaps after `since`, and the period that the change log covers.
-    pub(super) fn known(&self, since: Timestamp) -> (Vec<Line>, Line) {
+    pub(super) fn coverage(&self, since: Timestamp) -> (Vec<ResultLine>, ResultLine) {
         let gaps = self.changes.gaps().into_iter();
-        let gaps = gaps.filter(|gap| gap.to > since).map(|gap| Line::Gap {
-            from: gap.from,
-            to: gap.to,
-            ended: gap.ended.map(|life| life.to_string()),
-        });
+        let gaps = gaps
+            .filter(|gap| gap.to > since)
+            .map(|gap| ResultLine::Gap {
+                from: gap.from,
+                to: gap.to,
+                ended: gap.ended.map(|life| life.to_string()),
+            });
         let gaps = gaps.collect();
         let (first, until) = self.reach;
         let since = since.max(first);
         let left_out = 0;
-        let reach = Line::Reach {
+        let reach = ResultLine::Reach {
             since,
             until,
             left_out,
@@ -122,19 +128,19 @@ fn is_same_writer(one: &Value, other: &Value) -> bool {
 }
 
 /// Returns whether `fields` contains a field that `than` lacks.
-fn has_more(fields: &Value, than: &Value) -> bool {
+fn has_extra_fields(fields: &Value, than: &Value) -> bool {
     let Some(fields) = fields.as_object() else {
         return false;
     };
     fields.iter().any(|(name, below)| match than.get(name) {
         None => true,
-        Some(than) => has_more(below, than),
+        Some(than) => has_extra_fields(below, than),
     })
 }
 
 /// Returns the field manager that made a change, identified by its new `managedFields` entry.
 /// Entries for the `scale` subresource have no time, and a deletion adds no entry.
-fn writer<'n>(last: Option<&Value>, now: &'n Value) -> Option<&'n str> {
+fn find_field_manager<'n>(last: Option<&Value>, now: &'n Value) -> Option<&'n str> {
     let entries = |object: &'n Value| -> Option<&'n Vec<Value>> {
         object.pointer("/metadata/managedFields")?.as_array()
     };
@@ -147,7 +153,7 @@ fn writer<'n>(last: Option<&Value>, now: &'n Value) -> Option<&'n str> {
         let Some(old) = old else { return true };
         // Removing a field only shrinks other managers' entries, which does not make them new.
         let mut before = old.iter().filter(|one| is_same_writer(one, entry));
-        before.all(|one| has_more(&entry["fieldsV1"], &one["fieldsV1"]))
+        before.all(|one| has_extra_fields(&entry["fieldsV1"], &one["fieldsV1"]))
     };
     let new = entries(now)?.iter().filter(is_new);
     let time = |entry: &Value| {
@@ -172,21 +178,21 @@ fn writer<'n>(last: Option<&Value>, now: &'n Value) -> Option<&'n str> {
 
 /// Describes a change, or returns `None` if no relevant field changed. `last` is `None` if the
 /// object did not exist or its previous state is unknown.
-pub(super) fn event(
-    object: &Object,
-    change: &Change<'_>,
-    last: Option<&Stored>,
-    now: Option<&State>,
+pub(super) fn describe_change(
+    object: &ObjectIdentity,
+    change: &KeyChange<'_>,
+    last: Option<&DecodedObject>,
+    now: Option<&DecodedVersion>,
     with_status: bool,
-) -> Option<Event> {
+) -> Option<ObjectChangeEvent> {
     let (now, reason) = match now {
         Some(Ok(now)) => (Some(now), None),
         Some(Err(reason)) => (None, Some(reason)),
         None => (None, None),
     };
-    let by = now.and_then(|now| writer(last.map(|last| &last.object), &now.object));
-    let event = |what: &str, fields| Event {
-        name: name_of(object),
+    let by = now.and_then(|now| find_field_manager(last.map(|last| &last.object), &now.object));
+    let event = |what: &str, fields| ObjectChangeEvent {
+        name: wire_name(object),
         revision: change.revision,
         at: change.at,
         is_exact: change.is_exact,
@@ -200,7 +206,7 @@ pub(super) fn event(
     }
     match (last, now) {
         (Some(last), Some(now)) => {
-            let mut fields = difference(&last.object, &now.object);
+            let mut fields = diff_fields(&last.object, &now.object);
             fields.retain(|change| with_status || !change.field.starts_with("status"));
             (!fields.is_empty()).then(|| event("changed", fields))
         }
@@ -216,7 +222,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_change_is_of_the_program_that_has_written_then() {
+    fn attributes_change_to_its_field_manager() {
         let object = |managers: Value, more: Value| {
             let mut metadata = json!({"managedFields": managers});
             let more = more.as_object().unwrap().clone();
@@ -227,11 +233,14 @@ mod tests {
         let scale = json!({"manager": "kubectl", "subresource": "scale"});
         let labelled = object(json!([label]), json!({}));
         let scaled = object(json!([label, scale]), json!({}));
-        assert_eq!(writer(None, &labelled), Some("kubectl-label"));
-        assert_eq!(writer(Some(&labelled), &scaled), Some("kubectl"));
+        assert_eq!(find_field_manager(None, &labelled), Some("kubectl-label"));
+        assert_eq!(
+            find_field_manager(Some(&labelled), &scaled),
+            Some("kubectl")
+        );
         let mut again = scaled.clone();
         again["spec"] = json!({"replicas": 3});
-        assert_eq!(writer(Some(&scaled), &again), Some("kubectl"));
+        assert_eq!(find_field_manager(Some(&scaled), &again), Some("kubectl"));
         // Removing a field leaves no record of the manager.
         let fields = |fields: Value| {
             let entry =
@@ -240,10 +249,10 @@ mod tests {
         };
         let both = fields(json!({"f:a": {}, "f:b": {}}));
         let one = fields(json!({"f:a": {}}));
-        assert_eq!(writer(Some(&both), &one), None);
-        assert_eq!(writer(Some(&one), &both), Some("helm"));
+        assert_eq!(find_field_manager(Some(&both), &one), None);
+        assert_eq!(find_field_manager(Some(&one), &both), Some("helm"));
         let deleted = json!({"deletionTimestamp": "2026-12-20T10:00:05Z"});
         let marked = object(json!([label, scale]), deleted);
-        assert_eq!(writer(Some(&scaled), &marked), None);
+        assert_eq!(find_field_manager(Some(&scaled), &marked), None);
     }
 }

@@ -1,10 +1,10 @@
 //! Builds the command line for each query. Older backup servers must accept these arguments.
 
 use crate::query::{BEFORE_DELETION, DiffQuery, GetQuery, LogQuery, ObjectSelector, PointInTime};
-use upgrade_check::Version;
+use upgrade_check::KubernetesVersion;
 
 pub fn get(query: &GetQuery) -> Vec<String> {
-    let mut command = start("get");
+    let mut command = base_command("get");
     command.extend(match query.at {
         PointInTime::Newest => None,
         PointInTime::Time(time) => Some(format!("--at={time}")),
@@ -15,7 +15,7 @@ pub fn get(query: &GetQuery) -> Vec<String> {
 }
 
 pub fn log(query: &LogQuery) -> Vec<String> {
-    let mut command = start("log");
+    let mut command = base_command("log");
     command.push(format!("--limit={}", query.limit));
     command.extend(query.since.map(|since| format!("--since={since}")));
     command.extend(query.status.then(|| "--status".into()));
@@ -25,7 +25,7 @@ pub fn log(query: &LogQuery) -> Vec<String> {
 }
 
 pub(super) fn diff(query: &DiffQuery) -> Vec<String> {
-    let mut command = start("log");
+    let mut command = base_command("log");
     command.push("--sum".into());
     command.extend(query.since.map(|since| format!("--since={since}")));
     command.extend(query.until.map(|until| format!("--until={until}")));
@@ -33,16 +33,16 @@ pub(super) fn diff(query: &DiffQuery) -> Vec<String> {
 }
 
 pub fn top() -> Vec<String> {
-    start("top")
+    base_command("top")
 }
 
-pub(super) fn upgrade_check(to: Option<Version>) -> Vec<String> {
-    let mut command = start("upgrade-check");
+pub(super) fn upgrade_check(to: Option<KubernetesVersion>) -> Vec<String> {
+    let mut command = base_command("upgrade-check");
     command.extend(to.map(|version| format!("--to={version}")));
     command
 }
 
-fn start(subcommand: &str) -> Vec<String> {
+fn base_command(subcommand: &str) -> Vec<String> {
     vec![subcommand.into(), "--output=lines".into()]
 }
 

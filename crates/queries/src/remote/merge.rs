@@ -1,15 +1,15 @@
 //! Merges the histories of several nodes, so that one node's changes fill another's gaps.
 
-use crate::line::{Event, Line};
+use crate::line::{ObjectChangeEvent, ResultLine};
 use jiff::Timestamp;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 /// A period in which every change was recorded.
-type Known = (Timestamp, Timestamp);
+type CoveredPeriod = (Timestamp, Timestamp);
 
 /// The time range in which an incarnation ended, and the incarnation's description.
-struct End {
+struct IncarnationEnd {
     from: Timestamp,
     to: Timestamp,
     life: String,
@@ -17,50 +17,52 @@ struct End {
 
 /// Merges the nodes' histories and keeps the newest `limit` changes. Within an incarnation,
 /// revisions are the same on all nodes.
-pub(super) fn merge(histories: Vec<Vec<Line>>, limit: usize) -> Vec<Line> {
-    let ends = ends(&histories);
+pub(super) fn merge(histories: Vec<Vec<ResultLine>>, limit: usize) -> Vec<ResultLine> {
+    let ends = incarnation_ends(&histories);
     let life_at = |at| ends.iter().filter(|end| Some(end.to) <= at).count();
-    let mut events: BTreeMap<(Reverse<(usize, i64)>, String), Event> = BTreeMap::new();
+    let mut events: BTreeMap<(Reverse<(usize, i64)>, String), ObjectChangeEvent> = BTreeMap::new();
     let mut known = Vec::new();
     let left_out = histories.iter().flatten().filter_map(|line| match line {
-        Line::Reach { left_out, .. } => Some(*left_out),
+        ResultLine::Reach { left_out, .. } => Some(*left_out),
         _ => None,
     });
     let left_out = left_out.max().unwrap_or_default();
     for history in histories {
-        known.extend(known_in(&history));
+        known.extend(covered_periods(&history));
         for line in history {
-            let Line::Event(event) = line else { continue };
+            let ResultLine::Event(event) = line else {
+                continue;
+            };
             let order = (life_at(event.at), event.revision);
             let key = (Reverse(order), event.name.clone());
             let event = match events.remove(&key) {
-                Some(other) => better(other, event),
+                Some(other) => more_informative(other, event),
                 None => event,
             };
             events.insert(key, event);
         }
     }
-    let known = joined(known);
+    let known = merge_periods(known);
     let gaps = known.iter().zip(known.iter().skip(1));
     let gaps = gaps.map(|((_, from), (to, _))| (*from, *to));
     let is_end = |(from, to)| ends.iter().any(|end| from <= end.to && end.from <= to);
     let gaps: Vec<_> = gaps.filter(|gap| !is_end(*gap)).collect();
-    let gaps = gaps.into_iter().map(|(from, to)| Line::Gap {
+    let gaps = gaps.into_iter().map(|(from, to)| ResultLine::Gap {
         from,
         to,
         ended: None,
     });
     let left_out = left_out.max(events.len().saturating_sub(limit) as u64);
-    let events = events.into_values().take(limit).map(Line::Event);
+    let events = events.into_values().take(limit).map(ResultLine::Event);
     let mut lines: Vec<_> = events.chain(gaps).collect();
-    lines.extend(ends.into_iter().map(|end| Line::Gap {
+    lines.extend(ends.into_iter().map(|end| ResultLine::Gap {
         from: end.from,
         to: end.to,
         ended: Some(end.life),
     }));
-    lines.sort_by_key(|line| Reverse(line.at()));
+    lines.sort_by_key(|line| Reverse(line.sort_key()));
     if let (Some((since, _)), Some((_, until))) = (known.first(), known.last()) {
-        lines.push(Line::Reach {
+        lines.push(ResultLine::Reach {
             since: *since,
             until: *until,
             left_out,
@@ -70,10 +72,10 @@ pub(super) fn merge(histories: Vec<Vec<Line>>, limit: usize) -> Vec<Line> {
 }
 
 /// Returns the ends of incarnations in order, narrowed by intersecting the nodes' time ranges.
-fn ends(histories: &[Vec<Line>]) -> Vec<End> {
+fn incarnation_ends(histories: &[Vec<ResultLine>]) -> Vec<IncarnationEnd> {
     let gaps = histories.iter().flatten();
     let ends = gaps.filter_map(|line| match line {
-        Line::Gap { from, to, ended } => Some(End {
+        ResultLine::Gap { from, to, ended } => Some(IncarnationEnd {
             from: *from,
             to: *to,
             life: ended.clone()?,
@@ -82,7 +84,7 @@ fn ends(histories: &[Vec<Line>]) -> Vec<End> {
     });
     let mut ends: Vec<_> = ends.collect();
     ends.sort_by_key(|end| (end.from, end.to));
-    let mut joined: Vec<End> = Vec::new();
+    let mut joined: Vec<IncarnationEnd> = Vec::new();
     for end in ends {
         match joined.last_mut().filter(|last| end.from <= last.to) {
             Some(last) => {
@@ -96,9 +98,9 @@ fn ends(histories: &[Vec<Line>]) -> Vec<End> {
 }
 
 /// Picks the more informative of two nodes' reports of the same change.
-fn better(one: Event, other: Event) -> Event {
+fn more_informative(one: ObjectChangeEvent, other: ObjectChangeEvent) -> ObjectChangeEvent {
     // A node that missed the previous state reports no fields. An earlier time is more accurate.
-    let order = |event: &Event| (event.fields.is_empty(), !event.is_exact, event.at);
+    let order = |event: &ObjectChangeEvent| (event.fields.is_empty(), !event.is_exact, event.at);
     match order(&one) <= order(&other) {
         true => one,
         false => other,
@@ -106,9 +108,9 @@ fn better(one: Event, other: Event) -> Event {
 }
 
 /// Returns the periods that a node's history covers, excluding its gaps.
-fn known_in(history: &[Line]) -> Vec<Known> {
+fn covered_periods(history: &[ResultLine]) -> Vec<CoveredPeriod> {
     let reach = history.iter().find_map(|line| match line {
-        Line::Reach { since, until, .. } => Some((*since, *until)),
+        ResultLine::Reach { since, until, .. } => Some((*since, *until)),
         _ => None,
     });
     let Some((mut since, until)) = reach else {
@@ -117,7 +119,7 @@ fn known_in(history: &[Line]) -> Vec<Known> {
     let mut gaps: Vec<_> = history
         .iter()
         .filter_map(|line| match line {
-            Line::Gap { from, to, .. } => Some((*from, *to)),
+            ResultLine::Gap { from, to, .. } => Some((*from, *to)),
             _ => None,
         })
         .collect();
@@ -133,9 +135,9 @@ fn known_in(history: &[Line]) -> Vec<Known> {
     known
 }
 
-fn joined(mut all: Vec<Known>) -> Vec<Known> {
+fn merge_periods(mut all: Vec<CoveredPeriod>) -> Vec<CoveredPeriod> {
     all.sort();
-    let mut joined: Vec<Known> = Vec::new();
+    let mut joined: Vec<CoveredPeriod> = Vec::new();
     for (since, until) in all {
         match joined.last_mut().filter(|last| since <= last.1) {
             Some(last) => last.1 = last.1.max(until),
@@ -153,7 +155,7 @@ mod tests {
         Timestamp::from_second(minute * 60).unwrap()
     }
 
-    fn event(revision: i64, minute: i64, what: &str) -> Line {
+    fn event(revision: i64, minute: i64, what: &str) -> ResultLine {
         let fields = match what {
             "changed" => vec![kubernetes_objects::FieldChange {
                 field: "data.a".into(),
@@ -162,7 +164,7 @@ mod tests {
             }],
             _ => Vec::new(),
         };
-        Line::Event(Event {
+        ResultLine::Event(ObjectChangeEvent {
             name: "configmaps shop/web".into(),
             revision,
             at: Some(at(minute)),
@@ -174,10 +176,10 @@ mod tests {
         })
     }
 
-    fn shown(lines: &[Line]) -> Vec<String> {
+    fn shown(lines: &[ResultLine]) -> Vec<String> {
         let minute = |at: &Timestamp| at.as_second() / 60;
-        let show = |line: &Line| match line {
-            Line::Event(event) => {
+        let show = |line: &ResultLine| match line {
+            ResultLine::Event(event) => {
                 format!(
                     "{} {} {}",
                     event.revision,
@@ -185,11 +187,11 @@ mod tests {
                     event.what
                 )
             }
-            Line::Gap { from, to, ended } => {
+            ResultLine::Gap { from, to, ended } => {
                 let what = ended.as_deref().unwrap_or("gap");
                 format!("{what} {}-{}", minute(from), minute(to))
             }
-            Line::Reach {
+            ResultLine::Reach {
                 since,
                 until,
                 left_out,
@@ -206,13 +208,13 @@ mod tests {
     }
 
     #[test]
-    fn what_one_node_has_missed_another_one_fills_and_the_rest_stays_a_gap() {
-        let gap = |from, to| Line::Gap {
+    fn nodes_fill_each_others_gaps() {
+        let gap = |from, to| ResultLine::Gap {
             from: at(from),
             to: at(to),
             ended: None,
         };
-        let reach = |since, until| Line::Reach {
+        let reach = |since, until| ResultLine::Reach {
             since: at(since),
             until: at(until),
             left_out: 0,
@@ -248,14 +250,14 @@ mod tests {
     }
 
     #[test]
-    fn changes_of_different_lives_are_not_taken_for_the_same_one() {
-        let ended = |from, to| Line::Gap {
+    fn same_revision_in_different_incarnations_stays_distinct() {
+        let ended = |from, to| ResultLine::Gap {
             from: at(from),
             to: at(to),
             ended: Some("old cluster".into()),
         };
         let node = |from, to| {
-            let reach = Line::Reach {
+            let reach = ResultLine::Reach {
                 since: at(10),
                 until: at(100),
                 left_out: 0,

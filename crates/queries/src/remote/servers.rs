@@ -2,9 +2,9 @@
 //! controlled by the permission to exec into those pods, and appears in the cluster's audit log.
 
 use super::error::{NodeError, NodeFailure, RemoteError};
-use crate::line::{DID_NOT_EXIST, Line, PROGRESS_PREFIX};
-use crate::warning::{OnWarning, Warning};
-use cluster_client::names::REPOSITORY;
+use crate::line::{DID_NOT_EXIST, PROGRESS_PREFIX, ResultLine};
+use crate::warning::{QueryWarning, WarningHandler};
+use cluster_client::names::HOST_BACKUP_DIR;
 use cluster_client::pods::exec::{ANSWER_WITHIN, CHUNK_BYTES, ExecError, Unsupported};
 use cluster_client::pods::{exec, servers};
 use futures::future::join_all;
@@ -13,25 +13,25 @@ use std::time::Duration;
 use tokio::io::AsyncReadExt;
 
 /// How long a node may send nothing before it is skipped. A large database takes several seconds.
-const SILENT_AT_MOST: Duration = Duration::from_secs(120);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// An object is at most 1.5 MiB in etcd, but larger as JSON.
 const MAX_LINE_BYTES: usize = 64 << 20;
-const MAX_COMPLAINT_BYTES: usize = 4096;
+const MAX_STDERR_BYTES: usize = 4096;
 
 /// The backup servers of a cluster.
-pub struct Servers {
+pub struct BackupServers {
     pub client: Client,
     /// Restricts queries to this node.
     pub node: Option<String>,
-    pub warn: OnWarning,
+    pub warn: WarningHandler,
 }
 
-impl Servers {
+impl BackupServers {
     /// Returns the nodes to query, starting with those that have the newest backups.
     pub async fn nodes(&self) -> Result<Vec<String>, RemoteError> {
         let nodes = match &self.node {
             Some(node) => vec![node.clone()],
-            None => tokio::time::timeout(ANSWER_WITHIN, servers::nodes(&self.client))
+            None => tokio::time::timeout(ANSWER_WITHIN, servers::list_backup_nodes(&self.client))
                 .await
                 .map_err(RemoteError::ApiServerTimeout)?
                 .map_err(RemoteError::ListNodes)?,
@@ -46,7 +46,7 @@ impl Servers {
     pub(super) async fn ask_all(
         &self,
         command: &[String],
-    ) -> Result<(Vec<Vec<Line>>, Vec<NodeFailure>), RemoteError> {
+    ) -> Result<(Vec<Vec<ResultLine>>, Vec<NodeFailure>), RemoteError> {
         let nodes = self.nodes().await?;
         let asked = nodes.iter().map(|node| self.ask_one(node, command));
         let (mut answers, mut problems) = (Vec::new(), Vec::new());
@@ -64,14 +64,14 @@ impl Servers {
 
     /// Runs a command on each node until one answers completely. Otherwise returns the most
     /// complete answer.
-    pub async fn ask(&self, command: &[String]) -> Result<Vec<Line>, RemoteError> {
+    pub async fn ask(&self, command: &[String]) -> Result<Vec<ResultLine>, RemoteError> {
         let nodes = self.nodes().await?;
-        let mut best: Option<(u64, Vec<Line>)> = None;
+        let mut best: Option<(u64, Vec<ResultLine>)> = None;
         let mut problems = Vec::new();
         for node in &nodes {
             match self.ask_one(node, command).await {
                 Ok(lines) => {
-                    let missing = lines.iter().map(Line::missing).sum();
+                    let missing = lines.iter().map(ResultLine::missing_score).sum();
                     if best.as_ref().is_none_or(|(least, _)| missing < *least) {
                         best = Some((missing, lines));
                     }
@@ -85,17 +85,21 @@ impl Servers {
         let Some((_, lines)) = best else {
             return Err(RemoteError::AllNodesFailed(problems));
         };
-        if let Some(Line::AsOf {
+        if let Some(ResultLine::AsOf {
             outdated: Some(warning),
             ..
         }) = lines.first()
         {
-            (self.warn)(Warning::Outdated(text::escape::one_line(warning)));
+            (self.warn)(QueryWarning::Outdated(text::escape::one_line(warning)));
         }
         Ok(lines)
     }
 
-    async fn ask_one(&self, node: &str, command: &[String]) -> Result<Vec<Line>, NodeFailure> {
+    async fn ask_one(
+        &self,
+        node: &str,
+        command: &[String],
+    ) -> Result<Vec<ResultLine>, NodeFailure> {
         let answer = run(&self.client, node, command, &self.warn).await;
         answer.map_err(|error| NodeFailure {
             node: node.into(),
@@ -108,18 +112,18 @@ async fn run(
     client: &Client,
     node: &str,
     command: &[String],
-    warn: &OnWarning,
-) -> Result<Vec<Line>, NodeError> {
+    warn: &WarningHandler,
+) -> Result<Vec<ResultLine>, NodeError> {
     let pod = exec::find(client, node).await?;
     let command: Vec<_> = command.iter().map(String::as_str).collect();
-    let mut process = exec::start(client, &pod, REPOSITORY, &command).await?;
+    let mut process = exec::start(client, &pod, HOST_BACKUP_DIR, &command).await?;
     let mut stdout = process.stdout().ok_or(NodeError::NoStream("stdout"))?;
     let mut stderr = process.stderr().ok_or(NodeError::NoStream("stderr"))?;
     let ending = exec::ending(&mut process);
     let mut status = None;
     let (mut lines, mut rest) = (Vec::new(), Vec::new());
-    let (mut chunk, mut words) = (vec![0; CHUNK_BYTES], vec![0; MAX_COMPLAINT_BYTES]);
-    let mut messages = Messages::default();
+    let (mut chunk, mut words) = (vec![0; CHUNK_BYTES], vec![0; MAX_STDERR_BYTES]);
+    let mut messages = StderrParser::default();
     let (mut has_output, mut has_messages) = (true, true);
     while has_output || has_messages {
         let count = tokio::select! {
@@ -127,8 +131,8 @@ async fn run(
             count = stderr.read(&mut words), if has_messages => {
                 let count = count.map_err(NodeError::Read)?;
                 has_messages = count > 0;
-                for message in messages.take(words.get(..count).unwrap_or_default()) {
-                    warn(Warning::Progress { node: node.into(), message });
+                for message in messages.feed(words.get(..count).unwrap_or_default()) {
+                    warn(QueryWarning::Progress { node: node.into(), message });
                 }
                 continue;
             }
@@ -136,7 +140,7 @@ async fn run(
                 status = Some(ended.ok_or(ExecError::ConnectionLost)?);
                 continue;
             }
-            () = tokio::time::sleep(SILENT_AT_MOST) => return Err(NodeError::Timeout),
+            () = tokio::time::sleep(IDLE_TIMEOUT) => return Err(NodeError::Timeout),
         };
         has_output = count > 0;
         rest.extend_from_slice(chunk.get(..count).unwrap_or_default());
@@ -155,7 +159,7 @@ async fn run(
             .flatten();
     }
     let status = status.ok_or(ExecError::ConnectionLost)?;
-    let complaint = messages.complaint();
+    let complaint = messages.into_error_message();
     let is_answer = is_negative_answer(&lines, complaint.as_deref().unwrap_or_default());
     if status.status.as_deref() == Some("Success") || is_answer {
         return Ok(lines);
@@ -172,34 +176,34 @@ async fn run(
 
 /// Returns whether a failed command still answered in full: the object did not exist, or something
 /// blocks the upgrade. Any other output of a failed command is incomplete.
-fn is_negative_answer(lines: &[Line], complaint: &str) -> bool {
+fn is_negative_answer(lines: &[ResultLine], complaint: &str) -> bool {
     match lines {
-        [Line::AsOf { .. }] => complaint.ends_with(DID_NOT_EXIST),
-        [Line::UpgradeCheck(_)] => true,
+        [ResultLine::AsOf { .. }] => complaint.ends_with(DID_NOT_EXIST),
+        [ResultLine::UpgradeCheck(_)] => true,
         _ => false,
     }
 }
 
 /// Splits a remote command's stderr into progress lines and an error message.
 #[derive(Default)]
-struct Messages {
+struct StderrParser {
     unfinished_line: Vec<u8>,
     complaint: String,
 }
 
-impl Messages {
+impl StderrParser {
     /// Consumes a chunk and returns the progress lines that it completes.
-    fn take(&mut self, bytes: &[u8]) -> Vec<String> {
+    fn feed(&mut self, bytes: &[u8]) -> Vec<String> {
         let mut progress = Vec::new();
         for piece in bytes.split_inclusive(|byte| *byte == b'\n') {
             self.unfinished_line.extend_from_slice(piece);
-            if !piece.ends_with(b"\n") && self.unfinished_line.len() < MAX_COMPLAINT_BYTES {
+            if !piece.ends_with(b"\n") && self.unfinished_line.len() < MAX_STDERR_BYTES {
                 continue;
             }
             let line = String::from_utf8_lossy(&self.unfinished_line);
             if line.starts_with(PROGRESS_PREFIX) {
                 progress.push(line.trim_end().into());
-            } else if self.complaint.len() < MAX_COMPLAINT_BYTES {
+            } else if self.complaint.len() < MAX_STDERR_BYTES {
                 self.complaint += &line;
             }
             self.unfinished_line.clear();
@@ -207,7 +211,7 @@ impl Messages {
         progress
     }
 
-    fn complaint(self) -> Option<String> {
+    fn into_error_message(self) -> Option<String> {
         let text = self.complaint + &String::from_utf8_lossy(&self.unfinished_line);
         // The Rust runtime prints this when an allocation exceeds the memory limit.
         if text.contains("memory allocation of") {
@@ -228,15 +232,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn objects_from_a_command_that_failed_are_not_a_full_answer() {
-        let as_of = Line::AsOf {
+    fn output_of_failed_command_is_incomplete() {
+        let as_of = ResultLine::AsOf {
             revision: 7,
             at: None,
             life: None,
             unrecorded: None,
             outdated: None,
         };
-        let object = Line::Object {
+        let object = ResultLine::Object {
             revision: 5,
             object: serde_json::Value::Null,
             unknown: Vec::new(),
@@ -249,10 +253,10 @@ mod tests {
     }
 
     #[test]
-    fn progress_is_passed_on_and_is_no_part_of_the_error() {
-        let mut messages = Messages::default();
-        assert!(messages.take(b"still wai").is_empty());
-        assert_eq!(messages.take(b"ting\nerror: no\nbackup"), ["still waiting"]);
-        assert_eq!(messages.complaint().as_deref(), Some("no\nbackup"));
+    fn progress_is_separated_from_error() {
+        let mut messages = StderrParser::default();
+        assert!(messages.feed(b"still wai").is_empty());
+        assert_eq!(messages.feed(b"ting\nerror: no\nbackup"), ["still waiting"]);
+        assert_eq!(messages.into_error_message().as_deref(), Some("no\nbackup"));
     }
 }

@@ -1,72 +1,73 @@
 //! Stops control-plane components so that they stay stopped, and starts them again.
 
 use super::error::NodeError;
-use super::manifests::Manifests;
+use super::manifests::StaticPodManifests;
 use super::{processes, units};
-use platform::control_plane::StartedBy;
+use platform::control_plane::ComponentLauncher;
 use std::path::Path;
 
 /// Controls components uniformly, whether they are static pods or systemd units.
-pub(crate) struct Parts {
-    manifests: Manifests,
+pub(crate) struct ComponentManager {
+    manifests: StaticPodManifests,
 }
 
-impl Parts {
-    pub(crate) fn new(manifests: Manifests) -> Self {
-        Parts { manifests }
+impl ComponentManager {
+    pub(crate) fn new(manifests: StaticPodManifests) -> Self {
+        ComponentManager { manifests }
     }
 
     /// Stops a component and prevents it from restarting. Idempotent; does not wait for its exit.
-    pub(crate) fn stop(&self, part: &StartedBy) -> Result<(), NodeError> {
+    pub(crate) fn stop(&self, part: &ComponentLauncher) -> Result<(), NodeError> {
         match part {
-            StartedBy::Manifest(file) => self.manifests.stop(file),
-            StartedBy::Unit(unit) => units::stop(unit),
+            ComponentLauncher::Manifest(file) => self.manifests.stop(file),
+            ComponentLauncher::Unit(unit) => units::stop(unit),
         }
     }
 
     /// Starts a component without waiting for it to become ready.
-    pub(crate) fn start(&self, part: &StartedBy) -> Result<(), NodeError> {
+    pub(crate) fn start(&self, part: &ComponentLauncher) -> Result<(), NodeError> {
         match part {
-            StartedBy::Manifest(file) => self.manifests.start(file),
-            StartedBy::Unit(unit) => units::start(unit),
+            ComponentLauncher::Manifest(file) => self.manifests.start(file),
+            ComponentLauncher::Unit(unit) => units::start(unit),
         }
     }
 
     /// Returns whether the kubelet or systemd may start the component.
-    pub(crate) fn can_start(&self, part: &StartedBy) -> bool {
+    pub(crate) fn can_start(&self, part: &ComponentLauncher) -> bool {
         match part {
-            StartedBy::Manifest(file) => self.manifests.is_in_folder(file),
-            StartedBy::Unit(unit) => units::can_start(unit),
+            ComponentLauncher::Manifest(file) => self.manifests.is_active(file),
+            ComponentLauncher::Unit(unit) => units::can_start(unit),
         }
     }
 
     /// Returns the PIDs that match a static pod's command line, or a unit's main PID.
     pub(crate) fn processes(
         &self,
-        part: &StartedBy,
+        part: &ComponentLauncher,
         command: &[String],
     ) -> Result<Vec<i32>, NodeError> {
         match part {
-            StartedBy::Manifest(_) => {
-                processes::with_command(command).map_err(NodeError::io("list", Path::new("/proc")))
-            }
-            StartedBy::Unit(unit) => Ok(units::main_process(unit)?.into_iter().collect()),
+            ComponentLauncher::Manifest(_) => processes::find_by_command(command)
+                .map_err(NodeError::io("list", Path::new("/proc"))),
+            ComponentLauncher::Unit(unit) => Ok(units::main_pid(unit)?.into_iter().collect()),
         }
     }
 
     /// Sends SIGTERM to the component's processes, or SIGKILL if `is_killed` is set.
-    pub(crate) fn end(
+    pub(crate) fn terminate(
         &self,
-        part: &StartedBy,
+        part: &ComponentLauncher,
         command: &[String],
         is_killed: bool,
     ) -> Result<(), NodeError> {
         match (part, is_killed) {
-            (StartedBy::Manifest(_), is_killed) => processes::end(command, is_killed).map_err(
-                NodeError::io("signal a process listed in", Path::new("/proc")),
-            ),
-            (StartedBy::Unit(unit), true) => units::kill(unit, "SIGKILL"),
-            (StartedBy::Unit(unit), false) => units::kill(unit, "SIGTERM"),
+            (ComponentLauncher::Manifest(_), is_killed) => processes::terminate(command, is_killed)
+                .map_err(NodeError::io(
+                    "signal a process listed in",
+                    Path::new("/proc"),
+                )),
+            (ComponentLauncher::Unit(unit), true) => units::kill(unit, "SIGKILL"),
+            (ComponentLauncher::Unit(unit), false) => units::kill(unit, "SIGTERM"),
         }
     }
 

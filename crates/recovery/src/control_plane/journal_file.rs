@@ -1,7 +1,7 @@
 //! Stores the recovery journal on disk.
 
 use super::error::NodeError;
-use crate::journal::{Journal, OWN_PREFIX};
+use crate::journal::{Journal, WORK_DIR_PREFIX};
 use disk::durable_file;
 use disk::regular_file::read_small;
 use rustix::fs::FlockOperation;
@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 /// reads.
 pub(crate) const STATE_DIR: &str = "etc/kubernetes/etcd-lifeboat";
 const STATE_DIR_WITHOUT_KUBERNETES: &str = "etc/etcd-lifeboat";
-const NAME: &str = "journal.json";
+const JOURNAL_FILE_NAME: &str = "journal.json";
 const MAX_BYTES: u64 = 1 << 20;
 
 pub struct JournalFile {
@@ -36,7 +36,7 @@ impl JournalFile {
 
     /// Uses the journal of the node whose filesystem is at `root`.
     #[must_use]
-    pub fn of_node(root: &Path) -> Self {
+    pub fn for_node(root: &Path) -> Self {
         if root.join("etc/kubernetes").is_dir() {
             JournalFile::in_dir(&root.join(STATE_DIR))
         } else {
@@ -46,7 +46,7 @@ impl JournalFile {
 
     /// Reads the journal of the unfinished operation, if any.
     pub fn read(&self) -> Result<Option<Journal>, NodeError> {
-        let path = self.dir.join(NAME);
+        let path = self.dir.join(JOURNAL_FILE_NAME);
         let json = match read_small(&path, MAX_BYTES) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             json => json.map_err(NodeError::io("read", &path))?,
@@ -59,12 +59,12 @@ impl JournalFile {
 
     /// Returns the journals of finished operations, skipping unreadable ones.
     #[must_use]
-    pub fn ended(&self) -> Vec<Journal> {
+    pub fn list_archived(&self) -> Vec<Journal> {
         let entries = std::fs::read_dir(&self.dir).into_iter().flatten().flatten();
         let names = entries.filter(|entry| {
             let name = entry.file_name();
             let name = name.to_string_lossy();
-            name.starts_with(OWN_PREFIX) && name.ends_with(".json")
+            name.starts_with(WORK_DIR_PREFIX) && name.ends_with(".json")
         });
         let journals = names.filter_map(|entry| {
             let json = read_small(&entry.path(), MAX_BYTES).ok()?;
@@ -92,7 +92,7 @@ impl JournalFile {
     }
 
     pub fn write(&self, journal: &Journal) -> Result<(), NodeError> {
-        self.write_as(NAME, journal)
+        self.write_as(JOURNAL_FILE_NAME, journal)
     }
 
     fn write_as(&self, name: &str, journal: &Journal) -> Result<(), NodeError> {
@@ -103,28 +103,28 @@ impl JournalFile {
     }
 
     /// Archives a journal while another one takes its place.
-    pub fn keep(&self, journal: &Journal) -> Result<(), NodeError> {
-        self.write_as(&format!("{}.json", journal.own_dir()), journal)
+    pub fn archive(&self, journal: &Journal) -> Result<(), NodeError> {
+        self.write_as(&format!("{}.json", journal.work_dir_name()), journal)
     }
 
     /// Archives the journal of an abandoned restore. The file name includes the start time, because
     /// the next operation reuses the same directory.
-    pub fn keep_given_up(&self, journal: &Journal) -> Result<(), NodeError> {
-        let (own, began) = (journal.own_dir(), journal.started_at.as_second());
+    pub fn archive_abandoned(&self, journal: &Journal) -> Result<(), NodeError> {
+        let (own, began) = (journal.work_dir_name(), journal.started_at.as_second());
         self.write_as(&format!("{own}-{began}.json"), journal)
     }
 
     /// Reads an archived journal by the name of its operation's directory.
-    pub fn kept(&self, own_dir: &str) -> Result<Journal, NodeError> {
+    pub fn read_archived(&self, own_dir: &str) -> Result<Journal, NodeError> {
         let path = self.dir.join(format!("{own_dir}.json"));
         let json = read_small(&path, MAX_BYTES).map_err(NodeError::io("read", &path))?;
         Journal::from_json(&json).map_err(|problem| NodeError::Journal { path, problem })
     }
 
     /// Finishes the operation by archiving its journal, and returns the new path.
-    pub fn end(&self, journal: &Journal) -> Result<PathBuf, NodeError> {
-        let path = self.dir.join(NAME);
-        let ended = self.dir.join(format!("{}.json", journal.own_dir()));
+    pub fn finish(&self, journal: &Journal) -> Result<PathBuf, NodeError> {
+        let path = self.dir.join(JOURNAL_FILE_NAME);
+        let ended = self.dir.join(format!("{}.json", journal.work_dir_name()));
         durable_file::rename(&path, &ended)
             .and_then(|()| durable_file::sync_dir(&self.dir))
             .map_err(NodeError::io("rename", &path))?;

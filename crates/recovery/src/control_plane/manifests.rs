@@ -5,15 +5,15 @@ use disk::durable_file;
 use std::path::{Path, PathBuf};
 
 /// The kubelet's manifest directory, and the directory that holds stopped manifests.
-pub(crate) struct Manifests {
+pub(crate) struct StaticPodManifests {
     folder: PathBuf,
     stopped: PathBuf,
 }
 
-impl Manifests {
+impl StaticPodManifests {
     /// Both directories must be on the same filesystem.
     pub(crate) fn new(folder: &Path, stopped: &Path) -> Self {
-        Manifests {
+        StaticPodManifests {
             folder: folder.into(),
             stopped: stopped.into(),
         }
@@ -32,7 +32,7 @@ impl Manifests {
     }
 
     /// Returns whether the manifest is in the kubelet's directory.
-    pub(crate) fn is_in_folder(&self, file: &str) -> bool {
+    pub(crate) fn is_active(&self, file: &str) -> bool {
         self.folder.join(file).symlink_metadata().is_ok()
     }
 
@@ -61,15 +61,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_manifest_is_moved_once_and_never_over_another_one() {
+    fn moves_are_idempotent_and_never_overwrite() {
         let dir = tempfile::TempDir::new().unwrap();
         let folder = dir.path().join("manifests");
         std::fs::create_dir(&folder).unwrap();
         std::fs::write(folder.join("etcd.yaml"), "one").unwrap();
-        let manifests = Manifests::new(&folder, &dir.path().join("stopped"));
+        let manifests = StaticPodManifests::new(&folder, &dir.path().join("stopped"));
         for _ in 0..2 {
             manifests.stop("etcd.yaml").unwrap();
-            assert!(!manifests.is_in_folder("etcd.yaml"));
+            assert!(!manifests.is_active("etcd.yaml"));
         }
         // Another manifest has appeared in the meantime.
         std::fs::write(folder.join("etcd.yaml"), "two").unwrap();

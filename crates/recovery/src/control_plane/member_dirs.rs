@@ -2,18 +2,18 @@
 //! often a mount point, and the new one takes its place.
 
 use super::error::NodeError;
-use crate::journal::OWN_PREFIX;
+use crate::journal::WORK_DIR_PREFIX;
 use disk::durable_file;
-use restore::RECORD;
+use restore::RESTORE_METADATA_FILE;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 const MEMBER: &str = "member";
 /// The name prefix of directories with abandoned members. They are never removed.
-const GIVEN_UP: &str = "given-up";
+const ABANDONED_PREFIX: &str = "given-up";
 /// The prefix used by earlier releases, which remove such a directory before creating another.
-const ABANDONED: &str = "abandoned";
+const LEGACY_ABANDONED_PREFIX: &str = "abandoned";
 
 /// The directory layout of a node's member during one recovery operation.
 #[derive(Debug, Clone)]
@@ -37,7 +37,7 @@ impl MemberDirs {
             data_dir: data_dir.into(),
             wal_dir: wal_dir.map(Path::to_path_buf),
             own: own.into(),
-            own_of_log: wal_dir.map(|wal_dir| own_of_log(wal_dir, own)),
+            own_of_log: wal_dir.map(|wal_dir| wal_work_dir(wal_dir, own)),
         }
     }
 
@@ -67,25 +67,25 @@ impl MemberDirs {
     }
 
     /// Returns the path of the saved copy of the node's etcd binary.
-    pub(crate) fn etcd_program(&self) -> PathBuf {
+    pub(crate) fn saved_etcd_binary(&self) -> PathBuf {
         self.data_dir.join(&self.own).join("etcd")
     }
 
-    pub(crate) fn has_old(&self) -> bool {
+    pub(crate) fn is_old_moved_aside(&self) -> bool {
         exists(&self.old_data_dir().join(MEMBER))
     }
 
     /// Returns whether the old member still exists, aside or in place. See
     /// [`MemberDirs::discard_new`] for `may_be_placed`.
     pub(crate) fn has_old_member(&self, may_be_placed: bool) -> bool {
-        self.has_old() || self.has_member() && !(may_be_placed && self.is_new_placed())
+        self.is_old_moved_aside() || self.has_member() && !(may_be_placed && self.is_new_placed())
     }
 
     /// Returns whether the new member is in place. A rollback removes the build directory before it
     /// moves the old member back, so the two cannot be confused.
     fn is_new_placed(&self) -> bool {
         let made = self.new_data_dir();
-        is_from_a_restore(&self.data_dir.join(MEMBER))
+        has_restore_metadata(&self.data_dir.join(MEMBER))
             && exists(&made)
             && !exists(&made.join(MEMBER))
     }
@@ -96,7 +96,7 @@ impl MemberDirs {
     }
 
     /// Gives the new member the owner (etcd's user) and `SELinux` label of the data directory.
-    pub(crate) fn give_new_to_owner(&self) -> Result<(), NodeError> {
+    pub(crate) fn apply_owner_and_label(&self) -> Result<(), NodeError> {
         let pairs = [
             (Some(self.data_dir.clone()), Some(self.new_data_dir())),
             (self.wal_dir.clone(), self.new_wal_dir()),
@@ -111,10 +111,10 @@ impl MemberDirs {
             };
             let own = std::fs::metadata(&dir).map_err(NodeError::io("read", &dir))?;
             if (owner.uid(), owner.gid()) != (own.uid(), own.gid()) {
-                durable_file::give_to(&dir, owner.uid(), owner.gid())
+                durable_file::set_owner_recursive(&dir, owner.uid(), owner.gid())
                     .map_err(NodeError::io("change the owner of", &dir))?;
             }
-            durable_file::label_like(&like, &dir)
+            durable_file::copy_selinux_label(&like, &dir)
                 .map_err(NodeError::io("change the SELinux label of", &dir))?;
         }
         Ok(())
@@ -130,7 +130,7 @@ impl MemberDirs {
             });
         }
         if let (Some(wal_dir), Some(old)) = (&self.wal_dir, self.old_wal_dir()) {
-            self.move_log(wal_dir, &old)?;
+            self.move_wal(wal_dir, &old)?;
         }
         if exists(&member) {
             create_dir(&self.old_data_dir())?;
@@ -140,7 +140,7 @@ impl MemberDirs {
     }
 
     /// Moves the new member into place. Idempotent, and never overwrites.
-    pub(crate) fn place(&self) -> Result<(), NodeError> {
+    pub(crate) fn move_new_into_place(&self) -> Result<(), NodeError> {
         let new = self.new_data_dir().join(MEMBER);
         let member = self.data_dir.join(MEMBER);
         match (exists(&new), exists(&member)) {
@@ -150,13 +150,13 @@ impl MemberDirs {
                     other: member,
                 });
             }
-            (false, true) if is_from_a_restore(&member) => {}
+            (false, true) if has_restore_metadata(&member) => {}
             (false, _) => return Err(NodeError::Gone { path: new }),
             (true, false) => rename(&new, &member)?,
         }
         // Move the WAL last, or an old member could mistake the new WAL for its own.
         match (self.new_wal_dir(), &self.wal_dir) {
-            (Some(new), Some(wal_dir)) => self.move_log(&new, wal_dir),
+            (Some(new), Some(wal_dir)) => self.move_wal(&new, wal_dir),
             _ => Ok(()),
         }
     }
@@ -169,13 +169,13 @@ impl MemberDirs {
             return Ok(None);
         }
         let own = self.data_dir.join(&self.own);
-        let (mut name, mut number) = (String::from(GIVEN_UP), 1);
+        let (mut name, mut number) = (String::from(ABANDONED_PREFIX), 1);
         while exists(&own.join(&name).join(MEMBER)) {
             number += 1;
-            name = format!("{GIVEN_UP}-{number}");
+            name = format!("{ABANDONED_PREFIX}-{number}");
         }
         if let (Some(wal_dir), Some(own_of_log)) = (&self.wal_dir, &self.own_of_log) {
-            self.move_log(wal_dir, &own_of_log.join(&name))?;
+            self.move_wal(wal_dir, &own_of_log.join(&name))?;
         }
         let place = own.join(name);
         create_dir(&place)?;
@@ -189,7 +189,7 @@ impl MemberDirs {
         let made = self.new_data_dir();
         if may_be_placed && self.is_new_placed() {
             if let (Some(wal_dir), Some(new_wal)) = (&self.wal_dir, self.new_wal_dir()) {
-                self.move_log(wal_dir, &new_wal)?;
+                self.move_wal(wal_dir, &new_wal)?;
             }
             rename(&self.data_dir.join(MEMBER), &made.join(MEMBER))?;
         }
@@ -209,20 +209,20 @@ impl MemberDirs {
         let member = self.data_dir.join(MEMBER);
         let old = self.old_data_dir().join(MEMBER);
         if let (Some(wal_dir), Some(old_wal)) = (&self.wal_dir, self.old_wal_dir()) {
-            self.move_log(&old_wal, wal_dir)?;
+            self.move_wal(&old_wal, wal_dir)?;
         }
         if exists(&old) {
             rename(&old, &member)?;
         }
         let own = self.data_dir.join(&self.own);
         for own in [Some(own), self.own_of_log.clone()].into_iter().flatten() {
-            remove_all_but_given_up(&own)?;
+            remove_all_but_abandoned(&own)?;
         }
         Ok(())
     }
 
     /// Moves the files of a WAL, but not subdirectories such as `lost+found`.
-    fn move_log(&self, from: &Path, to: &Path) -> Result<(), NodeError> {
+    fn move_wal(&self, from: &Path, to: &Path) -> Result<(), NodeError> {
         let entries = match std::fs::read_dir(from) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             entries => entries.map_err(NodeError::io("list", from))?,
@@ -231,7 +231,12 @@ impl MemberDirs {
         for entry in entries {
             let entry = entry.map_err(NodeError::io("list", from))?;
             let is_file = entry.file_type().is_ok_and(|kind| kind.is_file());
-            if is_file && !entry.file_name().to_string_lossy().starts_with(OWN_PREFIX) {
+            if is_file
+                && !entry
+                    .file_name()
+                    .to_string_lossy()
+                    .starts_with(WORK_DIR_PREFIX)
+            {
                 names.push(entry.file_name());
             }
         }
@@ -246,7 +251,7 @@ impl MemberDirs {
     }
 }
 
-fn own_of_log(wal_dir: &Path, own: &str) -> PathBuf {
+fn wal_work_dir(wal_dir: &Path, own: &str) -> PathBuf {
     let device = |path: &Path| path.metadata().map(|found| found.dev()).ok();
     match wal_dir.parent() {
         Some(above) if device(wal_dir).is_none_or(|own| Some(own) == device(above)) => {
@@ -257,8 +262,8 @@ fn own_of_log(wal_dir: &Path, own: &str) -> PathBuf {
 }
 
 /// Returns whether the member directory contains restore metadata.
-fn is_from_a_restore(member: &Path) -> bool {
-    exists(&member.join(RECORD))
+fn has_restore_metadata(member: &Path) -> bool {
+    exists(&member.join(RESTORE_METADATA_FILE))
 }
 
 fn exists(path: &Path) -> bool {
@@ -268,14 +273,14 @@ fn exists(path: &Path) -> bool {
 /// Removes a directory if it exists.
 fn remove(path: &Path) -> Result<(), NodeError> {
     if exists(path) {
-        durable_file::remove_dir(path).map_err(NodeError::io("remove", path))
+        durable_file::remove_recursive(path).map_err(NodeError::io("remove", path))
     } else {
         Ok(())
     }
 }
 
 /// Removes an operation's working directory, except for abandoned members.
-fn remove_all_but_given_up(own: &Path) -> Result<(), NodeError> {
+fn remove_all_but_abandoned(own: &Path) -> Result<(), NodeError> {
     let entries = match std::fs::read_dir(own) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         entries => entries.map_err(NodeError::io("list", own))?,
@@ -285,7 +290,7 @@ fn remove_all_but_given_up(own: &Path) -> Result<(), NodeError> {
         let entry = entry.map_err(NodeError::io("list", own))?;
         let name = entry.file_name();
         let name = name.to_string_lossy();
-        if name.starts_with(GIVEN_UP) || name.starts_with(ABANDONED) {
+        if name.starts_with(ABANDONED_PREFIX) || name.starts_with(LEGACY_ABANDONED_PREFIX) {
             has_given_up = true;
         } else {
             remove(&entry.path())?;
@@ -344,7 +349,10 @@ mod tests {
         let dirs = MemberDirs::new(&data, Some(&wal), "lifeboat-1");
         write(&dirs.new_data_dir().join("member/snap/db"), "new");
         write(
-            &dirs.new_data_dir().join("member").join(RECORD),
+            &dirs
+                .new_data_dir()
+                .join("member")
+                .join(RESTORE_METADATA_FILE),
             "of the restore",
         );
         write(&dirs.new_wal_dir().unwrap().join("0-0.wal"), "new log");
@@ -352,14 +360,14 @@ mod tests {
     }
 
     #[test]
-    fn the_new_member_takes_the_place_of_the_old_one_and_what_others_have_stays() {
+    fn swap_preserves_unrelated_files() {
         let dir = tempfile::TempDir::new().unwrap();
         let (dirs, [data, wal]) = node(dir.path());
         for _ in 0..2 {
             dirs.move_aside().unwrap();
         }
         for _ in 0..2 {
-            dirs.place().unwrap();
+            dirs.move_new_into_place().unwrap();
         }
         let found = files(dir.path());
         assert_eq!(found[&data.join("member/snap/db")], "new");
@@ -374,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_is_moved_back_after_each_step() {
+    fn undo_works_after_each_step() {
         for steps in 0..4 {
             let dir = tempfile::TempDir::new().unwrap();
             let (dirs, [data, wal]) = node(dir.path());
@@ -382,20 +390,20 @@ mod tests {
                 // The build was interrupted. The old member has metadata from an earlier restore.
                 let new = dirs.new_data_dir();
                 std::fs::rename(new.join("member"), new.join("member.new")).unwrap();
-                write(&data.join("member").join(RECORD), "earlier");
+                write(&data.join("member").join(RESTORE_METADATA_FILE), "earlier");
             }
             if steps > 1 {
                 dirs.move_aside().unwrap();
             }
             if steps > 2 {
-                dirs.place().unwrap();
+                dirs.move_new_into_place().unwrap();
             }
             for _ in 0..2 {
                 dirs.undo(steps > 1).unwrap();
                 let mut found = files(dir.path());
                 assert_eq!(found[&data.join("member/snap/db")], "old", "{steps}");
                 assert_eq!(found[&wal.join("0-0.wal")], "old log", "{steps}");
-                found.remove(&data.join("member").join(RECORD));
+                found.remove(&data.join("member").join(RESTORE_METADATA_FILE));
                 assert_eq!(found.len(), 4, "{steps}: {found:?}");
             }
         }
@@ -403,11 +411,11 @@ mod tests {
 
     /// An abandoned member may have served clients, so its data may exist nowhere else.
     #[test]
-    fn members_that_were_given_up_stay_also_when_the_old_one_comes_back() {
+    fn undo_keeps_abandoned_members() {
         let dir = tempfile::TempDir::new().unwrap();
         let (dirs, [data, wal]) = node(dir.path());
         dirs.move_aside().unwrap();
-        dirs.place().unwrap();
+        dirs.move_new_into_place().unwrap();
         assert!(dirs.abandon().unwrap().is_some() && dirs.abandon().unwrap().is_none());
         write(&data.join("member/snap/db"), "second");
         write(&wal.join("0-0.wal"), "second log");
@@ -437,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn the_new_member_has_the_selinux_label_of_the_data_directory() {
+    fn new_member_inherits_selinux_label() {
         const NAME: &str = "security.selinux";
         let dir = tempfile::TempDir::new().unwrap();
         let (dirs, [data, _]) = node(dir.path());
@@ -448,7 +456,7 @@ mod tests {
             test_support::requirement::skip(&format!("no label can be set: {error}: run as root"));
             return;
         }
-        dirs.give_new_to_owner().unwrap();
+        dirs.apply_owner_and_label().unwrap();
         let db = dirs.new_data_dir().join("member/snap/db");
         let mut found = [0; 100];
         let length = rustix::fs::lgetxattr(&db, NAME, &mut found).unwrap();
@@ -456,12 +464,12 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_appeared_meanwhile_is_not_moved_over() {
+    fn unexpected_member_is_not_overwritten() {
         let dir = tempfile::TempDir::new().unwrap();
         let (dirs, [data, _]) = node(dir.path());
         dirs.move_aside().unwrap();
         write(&data.join("member/snap/db"), "started by somebody");
-        for result in [dirs.move_aside(), dirs.place()] {
+        for result in [dirs.move_aside(), dirs.move_new_into_place()] {
             let error = result.unwrap_err().to_string();
             assert!(error.contains("destination already exists"), "{error}");
         }

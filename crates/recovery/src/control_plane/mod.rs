@@ -12,9 +12,9 @@ mod member_dirs;
 pub(crate) mod processes;
 mod units;
 
-pub(crate) use components::Parts;
+pub(crate) use components::ComponentManager;
 pub use error::NodeError;
 pub use journal_file::JournalFile;
 pub(crate) use journal_file::STATE_DIR;
-pub(crate) use manifests::Manifests;
+pub(crate) use manifests::StaticPodManifests;
 pub(crate) use member_dirs::MemberDirs;

@@ -9,7 +9,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 /// Returns the PIDs of the processes with this command line.
-pub(crate) fn with_command(command: &[String]) -> io::Result<Vec<i32>> {
+pub(crate) fn find_by_command(command: &[String]) -> io::Result<Vec<i32>> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir("/proc")? {
         let name = entry?.file_name();
@@ -24,7 +24,7 @@ pub(crate) fn with_command(command: &[String]) -> io::Result<Vec<i32>> {
 }
 
 /// Returns whether a process has `path` open, which shows that it has access to the file.
-pub(crate) fn has_open(pid: i32, path: &Path) -> bool {
+pub(crate) fn has_file_open(pid: i32, path: &Path) -> bool {
     let Ok(wanted) = std::fs::metadata(path) else {
         return false;
     };
@@ -51,7 +51,7 @@ fn has_command(pid: i32, command: &[String]) -> bool {
             .all(|(word, expected)| *word == expected.as_bytes() || expected.contains("$("))
 }
 
-pub(crate) fn kubelet_runs() -> bool {
+pub(crate) fn is_kubelet_running() -> bool {
     let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     entries.into_iter().any(|entry| {
         let read = |file: &str| std::fs::read(entry.path().join(file)).unwrap_or_default();
@@ -61,13 +61,13 @@ pub(crate) fn kubelet_runs() -> bool {
 }
 
 /// Sends SIGTERM to the matching processes, or SIGKILL if `is_killed` is set.
-pub(crate) fn end(command: &[String], is_killed: bool) -> io::Result<()> {
+pub(crate) fn terminate(command: &[String], is_killed: bool) -> io::Result<()> {
     let signal = if is_killed {
         Signal::KILL
     } else {
         Signal::TERM
     };
-    for pid in with_command(command)? {
+    for pid in find_by_command(command)? {
         let Some(id) = Pid::from_raw(pid) else {
             continue;
         };
@@ -91,34 +91,34 @@ mod tests {
     use std::process::Command;
 
     #[test]
-    fn a_process_is_found_by_its_whole_command_line_and_ended() {
+    fn finds_and_terminates_by_exact_command_line() {
         // This duration makes the command line unique.
         let time = format!("{}.25", 100_000 + std::process::id());
         let words = |words: &[&str]| words.iter().map(ToString::to_string).collect::<Vec<_>>();
         let command = words(&["sleep", &time]);
-        assert_eq!(with_command(&command).unwrap(), Vec::<i32>::new());
+        assert_eq!(find_by_command(&command).unwrap(), Vec::<i32>::new());
         let mut sleeps = Command::new("sleep").arg(&time).spawn().unwrap();
         let pid = i32::try_from(sleeps.id()).unwrap();
         let found = loop {
             // Between fork and exec, the child has the command line of the test.
-            match with_command(&command).unwrap() {
+            match find_by_command(&command).unwrap() {
                 found if found.is_empty() => std::thread::yield_now(),
                 found => break found,
             }
         };
         assert_eq!(found, [pid]);
         let exe = std::fs::canonicalize("/proc/self/exe").unwrap();
-        assert!(!has_open(pid, &exe));
+        assert!(!has_file_open(pid, &exe));
         let own = i32::try_from(std::process::id()).unwrap();
         let held = std::fs::File::open(&exe).unwrap();
-        assert!(has_open(own, &exe));
+        assert!(has_file_open(own, &exe));
         drop(held);
-        let unknown = with_command(&words(&["sleep", "$(TIME)"])).unwrap();
+        let unknown = find_by_command(&words(&["sleep", "$(TIME)"])).unwrap();
         assert!(unknown.contains(&pid));
-        assert!(with_command(&words(&["sleep"])).unwrap().is_empty());
-        end(&words(&["sleep", "1", &time]), true).unwrap();
+        assert!(find_by_command(&words(&["sleep"])).unwrap().is_empty());
+        terminate(&words(&["sleep", "1", &time]), true).unwrap();
         assert!(sleeps.try_wait().unwrap().is_none());
-        end(&command, false).unwrap();
+        terminate(&command, false).unwrap();
         assert!(!sleeps.wait().unwrap().success());
     }
 }

@@ -10,9 +10,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use text::shell::ShellCommand;
 
-const DIR: &str = "/etc/systemd/system";
+const SYSTEMD_UNIT_DIR: &str = "/etc/systemd/system";
 const DROP_IN: &str = "etcd-lifeboat.conf";
-const STAY_STOPPED: &str = "# Created by etcd-lifeboat to keep this service stopped during recovery; removed automatically.
+const BLOCKING_DROP_IN: &str = "# Created by etcd-lifeboat to keep this service stopped during recovery; removed automatically.
 # Run `etcd-lifeboat cluster-restore` to see the next step.
 [Unit]
 AssertPathExists=/etc/systemd/system/NAME.service.d/remove-etcd-lifeboat.conf-to-start
@@ -21,11 +21,11 @@ AssertPathExists=/etc/systemd/system/NAME.service.d/remove-etcd-lifeboat.conf-to
 /// Stops a service and blocks it from starting. Does not wait for its exit.
 pub(super) fn stop(unit: &str) -> Result<(), NodeError> {
     let path = drop_in(unit);
-    if !is_kept_stopped(unit) {
+    if !is_blocked(unit) {
         if let Some(dir) = path.parent() {
             durable_file::create_dir_all(dir).map_err(NodeError::io("create", dir))?;
         }
-        let text = STAY_STOPPED.replace("NAME", unit);
+        let text = BLOCKING_DROP_IN.replace("NAME", unit);
         durable_file::replace(&path, text.as_bytes()).map_err(NodeError::io("write", &path))?;
     }
     systemctl(&["daemon-reload"])?;
@@ -35,7 +35,7 @@ pub(super) fn stop(unit: &str) -> Result<(), NodeError> {
 /// Unblocks and starts a service. Does not wait for it to become ready.
 pub(super) fn start(unit: &str) -> Result<(), NodeError> {
     let path = drop_in(unit);
-    if is_kept_stopped(unit) {
+    if is_blocked(unit) {
         durable_file::remove_file(&path).map_err(NodeError::io("remove", &path))?;
         // The directory is removed only if it has no other drop-ins.
         if let Some(dir) = path.parent() {
@@ -60,21 +60,21 @@ pub(super) fn kill(unit: &str, signal: &str) -> Result<(), NodeError> {
 }
 
 pub(super) fn can_start(unit: &str) -> bool {
-    !is_kept_stopped(unit)
+    !is_blocked(unit)
 }
 
-pub(super) fn main_process(unit: &str) -> Result<Option<i32>, NodeError> {
+pub(super) fn main_pid(unit: &str) -> Result<Option<i32>, NodeError> {
     let shown = systemctl(&["show", "--property", "MainPID", "--value", &service(unit)])?;
     Ok(shown.trim().parse().ok().filter(|pid| *pid != 0))
 }
 
 fn drop_in(unit: &str) -> PathBuf {
-    Path::new(DIR)
+    Path::new(SYSTEMD_UNIT_DIR)
         .join(format!("{unit}.service.d"))
         .join(DROP_IN)
 }
 
-fn is_kept_stopped(unit: &str) -> bool {
+fn is_blocked(unit: &str) -> bool {
     drop_in(unit).symlink_metadata().is_ok()
 }
 

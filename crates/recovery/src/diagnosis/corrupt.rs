@@ -1,12 +1,12 @@
 //! Advises on a `CORRUPT` alarm (etcd.io, "Data Corruption", and `server/etcdserver/corrupt.go`).
 
-use super::facts::{Advice, CorruptAlarm, NodeFacts, PeerState, Situation};
-use super::without_quorum::{NEWEST, names};
+use super::facts::{CorruptAlarm, NodeFacts, NodeSituation, PeerState, RecoveryAdvice};
+use super::without_quorum::{NEWEST_FLAG, peer_names_in_state};
 use crate::instructions::cluster_restore;
 
 const UNKNOWN_MEMBER: &str = "0";
 
-pub(super) fn advise(facts: &NodeFacts) -> Option<Advice> {
+pub(super) fn advise(facts: &NodeFacts) -> Option<RecoveryAdvice> {
     facts.corrupt_alarms.first()?;
     let mut text = String::from(
         "etcd has quorum, but a CORRUPT alarm is active and all writes are rejected. Backups \
@@ -26,23 +26,23 @@ pub(super) fn advise(facts: &NodeFacts) -> Option<Advice> {
         if current.iter().any(|alarm| alarm.is_only_member) {
             text += " The corrupt member is the only one in the cluster, so restore a backup taken \
              before the alarm was raised.";
-            return Some(advice(text, restore(&[])));
+            return Some(advice(text, restore_commands(&[])));
         }
         if let [other] = facts.peers.as_slice() {
             text += " With only two members, there is no majority to show which one has the correct \
              data. Restore a backup taken before the alarm was raised.";
-            return Some(advice(text, restore(&[&other.name])));
+            return Some(advice(text, restore_commands(&[&other.name])));
         }
         text += &how_to_replace(facts, &current);
         let hashes = facts.etcdctl.clone().literal("endpoint hashkv");
         next.push(hashes.flag("--cluster").into());
         next.push(format!(
             "on each node whose hash differs from the majority: {}",
-            cluster_restore::stand_down()
+            cluster_restore::fence_command()
         ));
         next.push(format!(
             "then, on the same node: {}",
-            cluster_restore::join()
+            cluster_restore::join_command()
         ));
     }
     text += " etcd does not clear CORRUPT alarms automatically, so run `etcdctl alarm disarm` when \
@@ -68,7 +68,7 @@ fn how_to_replace(facts: &NodeFacts, alarms: &[&CorruptAlarm]) -> String {
     text += " Compare the hashes of all members, and replace only those that disagree with the \
      majority. A replacement copies its data from the leader, so replacing a healthy member \
      could spread the corruption.";
-    let working = names(facts, PeerState::Quorum).len() + 1;
+    let working = peer_names_in_state(facts, PeerState::Quorum).len() + 1;
     let members = facts.peers.len() + 1;
     if working - 1 <= members / 2 {
         text += &format!(
@@ -79,16 +79,19 @@ fn how_to_replace(facts: &NodeFacts, alarms: &[&CorruptAlarm]) -> String {
     text
 }
 
-fn restore(others: &[&str]) -> Vec<String> {
-    let stand_down = cluster_restore::stand_down();
+fn restore_commands(others: &[&str]) -> Vec<String> {
+    let stand_down = cluster_restore::fence_command();
     let on_others = others.iter().map(|name| format!("on {name}: {stand_down}"));
-    let here = [stand_down.clone(), cluster_restore::restore(NEWEST, others)];
+    let here = [
+        stand_down.clone(),
+        cluster_restore::restore_command(NEWEST_FLAG, others),
+    ];
     on_others.chain(here).collect()
 }
 
-fn advice(text: String, next: Vec<String>) -> Advice {
-    Advice {
-        situation: Situation::Corrupt,
+fn advice(text: String, next: Vec<String>) -> RecoveryAdvice {
+    RecoveryAdvice {
+        situation: NodeSituation::Corrupt,
         text,
         next,
     }

@@ -1,7 +1,7 @@
 //! Defines the inputs and the result of a diagnosis.
 
-use crate::journal::rollback_action::WayBack;
-use crate::journal::{Operation, Step};
+use crate::journal::rollback_action::RollbackAction;
+use crate::journal::{NodeOperation, OperationStep};
 use jiff::Timestamp;
 use restore::options::ranking::RecoveryOption;
 use serde::Serialize;
@@ -11,11 +11,11 @@ use text::shell::ShellCommand;
 #[derive(Debug, Clone, Serialize)]
 pub struct NodeFacts {
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub unfinished: Option<Unfinished>,
+    pub unfinished: Option<UnfinishedOperation>,
     /// The node's own member.
     pub member: MemberState,
     /// The state of the node's data directory.
-    pub disk: DiskState,
+    pub disk: DataDirState,
     /// All other members of the cluster.
     pub peers: Vec<PeerFacts>,
     /// The best verified backup on this node.
@@ -54,12 +54,12 @@ pub struct CorruptAlarm {
 
 /// A recovery operation that was started on this node and has not finished.
 #[derive(Debug, Clone, Serialize)]
-pub struct Unfinished {
-    pub operation: Operation,
-    pub next: Step,
+pub struct UnfinishedOperation {
+    pub operation: NodeOperation,
+    pub next: OperationStep,
     /// How the operation can be rolled back. The JSON only says whether it can.
-    #[serde(rename = "can_be_undone", serialize_with = "WayBack::exists")]
-    pub way_back: WayBack,
+    #[serde(rename = "can_be_undone", serialize_with = "RollbackAction::exists")]
+    pub way_back: RollbackAction,
     /// Whether a rollback is in progress.
     pub is_undone: bool,
     /// Whether the cluster had quorum when this node was fenced, which suggests unwanted data.
@@ -82,19 +82,15 @@ pub enum MemberState {
         revision: i64,
     },
     /// The member responds, but its quorum status cannot be determined.
-    Unknown {
-        problem: String,
-    },
+    Unknown { problem: String },
     /// The member does not respond.
-    Silent {
-        problem: String,
-    },
+    Silent { problem: String },
 }
 
 /// The state of a data directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(tag = "state", rename_all = "kebab-case")]
-pub enum DiskState {
+pub enum DataDirState {
     /// The directory contains no member.
     Missing,
     /// etcd is running in the directory.
@@ -115,9 +111,7 @@ pub enum DiskState {
         corrupt: bool,
     },
     /// The member's files are unreadable.
-    Damaged {
-        problem: String,
-    },
+    Damaged { problem: String },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -145,7 +139,7 @@ pub enum PeerState {
 impl PeerState {
     /// Describes the state for the user.
     #[must_use]
-    pub fn text(self) -> &'static str {
+    pub fn description(self) -> &'static str {
         match self {
             PeerState::Quorum => "responding, has quorum",
             PeerState::Answers => "responding, no quorum",
@@ -165,8 +159,8 @@ pub struct BackupFacts {
 
 /// The result of a diagnosis.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Advice {
-    pub situation: Situation,
+pub struct RecoveryAdvice {
+    pub situation: NodeSituation,
     /// An explanation for the user.
     pub text: String,
     /// The commands to run next, on this node unless stated otherwise.
@@ -176,7 +170,7 @@ pub struct Advice {
 /// The classification of a node's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Situation {
+pub enum NodeSituation {
     /// A recovery operation on this node has not finished.
     Unfinished,
     /// This node is fenced and is waiting for a restore here or elsewhere.

@@ -11,47 +11,52 @@ mod unfinished;
 mod without_quorum;
 
 pub use facts::{
-    Advice, BackupFacts, CorruptAlarm, DiskState, MemberState, NodeFacts, PeerFacts, PeerState,
-    Situation, Unfinished,
+    BackupFacts, CorruptAlarm, DataDirState, MemberState, NodeFacts, NodeSituation, PeerFacts,
+    PeerState, RecoveryAdvice, UnfinishedOperation,
 };
-pub use unfinished::older_than_backup;
+pub use unfinished::stale_data_warning;
 
 use crate::instructions::cluster_restore;
 use crate::instructions::cluster_restore::COMMAND;
-use restore::options::ranking::best;
-use unfinished::{go_on, suspects_data};
-use without_quorum::{NEWEST, names, next_without_quorum, quorum_lost};
+use restore::options::ranking::best_recovery_option;
+use unfinished::{is_newest_data_suspect, unfinished_advice};
+use without_quorum::{
+    NEWEST_FLAG, describe_quorum_loss, fence_and_restore_commands, peer_names_in_state,
+};
 
 /// The revision of an etcd that has never been written to.
-const EMPTY: i64 = 1;
+const EMPTY_REVISION: i64 = 1;
 
 /// Returns whether the advice depends on the recovery options, which are slow to validate.
 #[must_use]
 pub fn needs_options(facts: &NodeFacts) -> bool {
     match advise(facts).situation {
-        Situation::DataLost | Situation::QuorumLost | Situation::NothingHere => true,
-        Situation::StoodDown => !suspects_data(facts) && names(facts, PeerState::Quorum).is_empty(),
-        Situation::Unfinished
-        | Situation::Healthy
-        | Situation::Corrupt
-        | Situation::TwoClusters
-        | Situation::MemberLost
-        | Situation::Unknown => false,
+        NodeSituation::DataLost | NodeSituation::QuorumLost | NodeSituation::NothingHere => true,
+        NodeSituation::StoodDown => {
+            !is_newest_data_suspect(facts)
+                && peer_names_in_state(facts, PeerState::Quorum).is_empty()
+        }
+        NodeSituation::Unfinished
+        | NodeSituation::Healthy
+        | NodeSituation::Corrupt
+        | NodeSituation::TwoClusters
+        | NodeSituation::MemberLost
+        | NodeSituation::Unknown => false,
     }
 }
 
 /// Classifies the node's situation and recommends the next steps.
 #[must_use]
-pub fn advise(facts: &NodeFacts) -> Advice {
+pub fn advise(facts: &NodeFacts) -> RecoveryAdvice {
     if let Some(unfinished) = &facts.unfinished {
-        return go_on(facts, unfinished);
+        return unfinished_advice(facts, unfinished);
     }
-    let serious = two_clusters(facts).or_else(|| corrupt::advise(facts));
-    if let Some(advice) = serious.or_else(|| began_again(facts)) {
+    let serious = split_brain_advice(facts).or_else(|| corrupt::advise(facts));
+    if let Some(advice) = serious.or_else(|| data_loss_advice(facts)) {
         return advice;
     }
     if let MemberState::Quorum { learner, revision } = facts.member {
-        let mut text = match revision <= EMPTY && facts.backup.is_none() {
+        let mut text = match revision <= EMPTY_REVISION && facts.backup.is_none() {
             true => {
                 "etcd is responding on this node, but its database is empty. This node has \
                  no backup to compare against, so data loss cannot be ruled out. If etcd \
@@ -82,15 +87,15 @@ pub fn advise(facts: &NodeFacts) -> Advice {
          backup, so do it only if the damage is cluster-wide. To roll back, take a backup \
          of the current state and fence every node with --stand-down (this node last). Then \
          restore an older backup on this node.";
-        return Advice {
-            situation: Situation::Healthy,
+        return RecoveryAdvice {
+            situation: NodeSituation::Healthy,
             text,
             next: Vec::new(),
         };
     }
     if let MemberState::Unknown { problem } = &facts.member {
-        return Advice {
-            situation: Situation::Unknown,
+        return RecoveryAdvice {
+            situation: NodeSituation::Unknown,
             text: format!(
                 "etcd is responding on this node, but its quorum status cannot be \
                  determined: {problem}. Resolve this error before restoring on this node. \
@@ -99,10 +104,10 @@ pub fn advise(facts: &NodeFacts) -> Advice {
             next: Vec::new(),
         };
     }
-    let with_quorum: Vec<_> = names(facts, PeerState::Quorum);
+    let with_quorum: Vec<_> = peer_names_in_state(facts, PeerState::Quorum);
     if !with_quorum.is_empty() {
-        return Advice {
-            situation: Situation::MemberLost,
+        return RecoveryAdvice {
+            situation: NodeSituation::MemberLost,
             text: format!(
                 "The cluster has quorum (reported by {}), but the etcd member on this node \
                  is unhealthy. Do not restore a backup: doing so would create a second \
@@ -110,12 +115,12 @@ pub fn advise(facts: &NodeFacts) -> Advice {
                  resync from the other members.",
                 with_quorum.join(", ")
             ),
-            next: vec![cluster_restore::join()],
+            next: vec![cluster_restore::join_command()],
         };
     }
-    let Some(best) = best(&facts.options) else {
-        return Advice {
-            situation: Situation::NothingHere,
+    let Some(best) = best_recovery_option(&facts.options) else {
+        return RecoveryAdvice {
+            situation: NodeSituation::NothingHere,
             text: "No reachable member has quorum, and this node has no usable data or backup to \
              restore from. Check the other nodes by running `etcd-lifeboat cluster-restore` \
              on each one, or copy a backup to this node. If you have off-site backups, use \
@@ -129,22 +134,22 @@ pub fn advise(facts: &NodeFacts) -> Advice {
             ],
         };
     };
-    Advice {
-        situation: Situation::QuorumLost,
-        text: quorum_lost(facts, best),
-        next: next_without_quorum(facts, NEWEST),
+    RecoveryAdvice {
+        situation: NodeSituation::QuorumLost,
+        text: describe_quorum_loss(facts, best),
+        next: fence_and_restore_commands(facts, NEWEST_FLAG),
     }
 }
 
 /// Detects split brain: members left out of a restore can revive the old cluster if they start
 /// together.
-fn two_clusters(facts: &NodeFacts) -> Option<Advice> {
+fn split_brain_advice(facts: &NodeFacts) -> Option<RecoveryAdvice> {
     let MemberState::Quorum { revision, .. } = facts.member else {
         return None;
     };
     let others = facts.in_other_cluster.join(", ");
-    (!others.is_empty()).then(|| Advice {
-        situation: Situation::TwoClusters,
+    (!others.is_empty()).then(|| RecoveryAdvice {
+        situation: NodeSituation::TwoClusters,
         text: format!(
             "Split brain detected: two separate etcd clusters are running, and their data is \
              diverging. This node's cluster is at revision {revision}; the other cluster \
@@ -157,11 +162,11 @@ fn two_clusters(facts: &NodeFacts) -> Option<Advice> {
         next: vec![
             format!(
                 "on each node outside the cluster you are keeping: {}",
-                cluster_restore::stand_down()
+                cluster_restore::fence_command()
             ),
             format!(
                 "then, on the same nodes, one at a time: {}",
-                cluster_restore::join()
+                cluster_restore::join_command()
             ),
         ],
     })
@@ -169,7 +174,7 @@ fn two_clusters(facts: &NodeFacts) -> Option<Advice> {
 
 /// Detects a member that restarted with a wiped data directory. With the manifest from `kubeadm
 /// init`, it even has the same cluster ID as before.
-fn began_again(facts: &NodeFacts) -> Option<Advice> {
+fn data_loss_advice(facts: &NodeFacts) -> Option<RecoveryAdvice> {
     let MemberState::Quorum { revision, .. } = facts.member else {
         return None;
     };
@@ -177,13 +182,13 @@ fn began_again(facts: &NodeFacts) -> Option<Advice> {
     if revision >= backup.revision || facts.serves_older_data {
         return None;
     }
-    let mut next = vec![cluster_restore::stand_down()];
-    match best(&facts.options) {
-        Some(_) => next.extend(next_without_quorum(facts, NEWEST)),
+    let mut next = vec![cluster_restore::fence_command()];
+    match best_recovery_option(&facts.options) {
+        Some(_) => next.extend(fence_and_restore_commands(facts, NEWEST_FLAG)),
         None => next.push(COMMAND.into()),
     }
-    Some(Advice {
-        situation: Situation::DataLost,
+    Some(RecoveryAdvice {
+        situation: NodeSituation::DataLost,
         text: format!(
             "etcd on this node is at revision {revision}, but a verified backup is at revision \
              {}. Revisions never decrease, so the data directory was probably wiped and etcd \

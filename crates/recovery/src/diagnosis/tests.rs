@@ -1,14 +1,14 @@
 //! Tests the advice for each situation.
 
 use crate::diagnosis::facts::{
-    BackupFacts, CorruptAlarm, DiskState, MemberState, NodeFacts, PeerFacts, PeerState, Situation,
-    Unfinished,
+    BackupFacts, CorruptAlarm, DataDirState, MemberState, NodeFacts, NodeSituation, PeerFacts,
+    PeerState, UnfinishedOperation,
 };
 use crate::diagnosis::{advise, needs_options};
-use crate::journal::rollback_action::WayBack;
-use crate::journal::{Operation, Step};
+use crate::journal::rollback_action::RollbackAction;
+use crate::journal::{NodeOperation, OperationStep};
 use jiff::Timestamp;
-use restore::options::ranking::{RecoveryOption, RecoverySource, Verdict};
+use restore::options::ranking::{OptionVerdict, RecoveryOption, RecoverySource};
 use text::shell::ShellCommand;
 
 fn facts() -> NodeFacts {
@@ -22,7 +22,7 @@ fn facts() -> NodeFacts {
         member: MemberState::Silent {
             problem: "refused".into(),
         },
-        disk: DiskState::Missing,
+        disk: DataDirState::Missing,
         peers: vec![peer("node2"), peer("node3")],
         backup: Some(BackupFacts {
             name: "2026-11-22_031500".into(),
@@ -36,7 +36,7 @@ fn facts() -> NodeFacts {
                 backup: "2026-11-22_031500".into(),
             },
             Some(100),
-            Verdict::Verified,
+            OptionVerdict::Verified,
         )],
         corrupt_alarms: Vec::new(),
         etcd_error: None,
@@ -51,7 +51,7 @@ fn with_peer(state: PeerState) -> NodeFacts {
 }
 
 #[test]
-fn an_old_cluster_that_goes_on_beside_the_restored_one_is_named_on_each_node() {
+fn reports_split_brain() {
     let advice = advise(&NodeFacts {
         member: MemberState::Quorum {
             learner: false,
@@ -60,7 +60,7 @@ fn an_old_cluster_that_goes_on_beside_the_restored_one_is_named_on_each_node() {
         in_other_cluster: vec!["node2".into(), "node3".into()],
         ..facts()
     });
-    assert_eq!(advice.situation, Situation::TwoClusters);
+    assert_eq!(advice.situation, NodeSituation::TwoClusters);
     assert!(
         advice
             .text
@@ -70,7 +70,7 @@ fn an_old_cluster_that_goes_on_beside_the_restored_one_is_named_on_each_node() {
 }
 
 #[test]
-fn with_a_quorum_nothing_is_restored() {
+fn classifies_clusters_with_quorum() {
     let advice = advise(&NodeFacts {
         member: MemberState::Quorum {
             learner: false,
@@ -78,7 +78,7 @@ fn with_a_quorum_nothing_is_restored() {
         },
         ..facts()
     });
-    assert_eq!(advice.situation, Situation::Healthy);
+    assert_eq!(advice.situation, NodeSituation::Healthy);
     assert!(advice.next.is_empty());
     let advice = advise(&NodeFacts {
         member: MemberState::Quorum {
@@ -87,7 +87,7 @@ fn with_a_quorum_nothing_is_restored() {
         },
         ..facts()
     });
-    assert_eq!(advice.situation, Situation::DataLost);
+    assert_eq!(advice.situation, NodeSituation::DataLost);
     assert!(
         advice.text.contains("started with an empty database"),
         "{}",
@@ -101,7 +101,7 @@ fn with_a_quorum_nothing_is_restored() {
         serves_older_data: true,
         ..facts()
     });
-    assert_eq!(advice.situation, Situation::Healthy);
+    assert_eq!(advice.situation, NodeSituation::Healthy);
     assert!(
         advice.text.contains("restored to an earlier state"),
         "{}",
@@ -113,18 +113,18 @@ fn with_a_quorum_nothing_is_restored() {
         },
         ..facts()
     });
-    assert_eq!(advice.situation, Situation::Unknown);
+    assert_eq!(advice.situation, NodeSituation::Unknown);
     assert!(advice.next.is_empty());
     let advice = advise(&with_peer(PeerState::Quorum));
-    assert_eq!(advice.situation, Situation::MemberLost);
+    assert_eq!(advice.situation, NodeSituation::MemberLost);
     assert_eq!(advice.next, ["etcd-lifeboat cluster-restore --join"]);
     assert!(advice.text.contains("second cluster"), "{}", advice.text);
 }
 
 #[test]
-fn without_a_quorum_the_best_option_is_proposed_with_all_that_must_be_stood_down() {
+fn quorum_loss_proposes_fencing_and_best_option() {
     let advice = advise(&with_peer(PeerState::Answers));
-    assert_eq!(advice.situation, Situation::QuorumLost);
+    assert_eq!(advice.situation, NodeSituation::QuorumLost);
     assert_eq!(
         advice.next,
         [
@@ -164,13 +164,13 @@ fn without_a_quorum_the_best_option_is_proposed_with_all_that_must_be_stood_down
     );
     // A backup marked as verified is useless if a restore would refuse it.
     let mut damaged = facts();
-    damaged.options[0].verdict = Verdict::Rejected("it is corrupt".into());
-    assert_eq!(advise(&damaged).situation, Situation::NothingHere);
+    damaged.options[0].verdict = OptionVerdict::Rejected("it is corrupt".into());
+    assert_eq!(advise(&damaged).situation, NodeSituation::NothingHere);
     assert!(needs_options(&damaged) && !needs_options(&with_peer(PeerState::Quorum)));
 }
 
 #[test]
-fn a_corrupt_alarm_is_disarmed_after_the_diverged_member_is_replaced() {
+fn corrupt_alarm_is_disarmed_after_replacement() {
     let next = |member_id: &str, member: Option<&str>| {
         let advice = advise(&NodeFacts {
             member: MemberState::Quorum {
@@ -184,7 +184,7 @@ fn a_corrupt_alarm_is_disarmed_after_the_diverged_member_is_replaced() {
             }],
             ..facts()
         });
-        assert_eq!(advice.situation, Situation::Corrupt);
+        assert_eq!(advice.situation, NodeSituation::Corrupt);
         advice.next
     };
     let disarm = "etcdctl alarm disarm";
@@ -204,7 +204,7 @@ fn a_corrupt_alarm_is_disarmed_after_the_diverged_member_is_replaced() {
 }
 
 #[test]
-fn the_advice_for_a_corrupt_alarm_does_not_end_the_quorum_unannounced() {
+fn corrupt_alarm_advice_warns_of_quorum_loss() {
     let advice = |states: &[PeerState]| {
         let mut facts = NodeFacts {
             member: MemberState::Quorum {
@@ -231,7 +231,7 @@ fn the_advice_for_a_corrupt_alarm_does_not_end_the_quorum_unannounced() {
 }
 
 #[test]
-fn an_empty_etcd_without_any_backup_is_not_called_right() {
+fn warns_of_empty_etcd_without_backup() {
     let empty = advise(&NodeFacts {
         member: MemberState::Quorum {
             learner: false,
@@ -244,16 +244,16 @@ fn an_empty_etcd_without_any_backup_is_not_called_right() {
 }
 
 #[test]
-fn a_member_that_had_started_empty_is_not_taken_for_the_data_of_the_cluster() {
+fn warns_of_disk_older_than_backup() {
     let stood_down = |revision| NodeFacts {
-        unfinished: Some(Unfinished {
-            operation: Operation::StandDown,
-            next: Step::Done,
-            way_back: WayBack::OldMember,
+        unfinished: Some(UnfinishedOperation {
+            operation: NodeOperation::StandDown,
+            next: OperationStep::Done,
+            way_back: RollbackAction::OldMember,
             is_undone: false,
             had_quorum: false,
         }),
-        disk: DiskState::Readable {
+        disk: DataDirState::Readable {
             revision,
             unapplied_entries: 0,
             last_term: 2,
@@ -273,9 +273,9 @@ fn a_member_that_had_started_empty_is_not_taken_for_the_data_of_the_cluster() {
 }
 
 #[test]
-fn what_was_begun_goes_on_first() {
+fn unfinished_operation_takes_precedence() {
     let unfinished = |operation, next, way_back| NodeFacts {
-        unfinished: Some(Unfinished {
+        unfinished: Some(UnfinishedOperation {
             operation,
             next,
             way_back,
@@ -285,18 +285,22 @@ fn what_was_begun_goes_on_first() {
         ..facts()
     };
     let advice = advise(&unfinished(
-        Operation::Restore,
-        Step::Place,
-        WayBack::OldMember,
+        NodeOperation::Restore,
+        OperationStep::Place,
+        RollbackAction::OldMember,
     ));
     assert_eq!(advice.next.len(), 2, "{advice:?}");
     assert!(advice.text.contains("The next step is"), "{}", advice.text);
-    let advice = advise(&unfinished(Operation::Join, Step::Promote, WayBack::Closed));
+    let advice = advise(&unfinished(
+        NodeOperation::Join,
+        OperationStep::Promote,
+        RollbackAction::Closed,
+    ));
     assert_eq!(advice.next, ["etcd-lifeboat cluster-restore --resume"]);
     let advice = advise(&unfinished(
-        Operation::Restore,
-        Step::Continue,
-        WayBack::Closed,
+        NodeOperation::Restore,
+        OperationStep::Continue,
+        RollbackAction::Closed,
     ));
     let [go_on, stand_down] = ["--continue", "--stand-down"];
     let command = |flag| format!("etcd-lifeboat cluster-restore {flag}");
@@ -306,7 +310,11 @@ fn what_was_begun_goes_on_first() {
         advice.text.contains("is no longer responding"),
         "{advice:?}"
     );
-    let mut undone = unfinished(Operation::StandDown, Step::Done, WayBack::OldMember);
+    let mut undone = unfinished(
+        NodeOperation::StandDown,
+        OperationStep::Done,
+        RollbackAction::OldMember,
+    );
     if let Some(unfinished) = &mut undone.unfinished {
         unfinished.is_undone = true;
     }
@@ -315,9 +323,13 @@ fn what_was_begun_goes_on_first() {
         advise(&undone).next,
         ["etcd-lifeboat cluster-restore --rollback --without MEMBERS-THAT-WERE-NOT-RESTORED"]
     );
-    let mut stood_down = unfinished(Operation::StandDown, Step::Done, WayBack::OldMember);
+    let mut stood_down = unfinished(
+        NodeOperation::StandDown,
+        OperationStep::Done,
+        RollbackAction::OldMember,
+    );
     let advice = advise(&stood_down);
-    assert_eq!(advice.situation, Situation::StoodDown);
+    assert_eq!(advice.situation, NodeSituation::StoodDown);
     assert!(
         advice.next.iter().any(|next| next.contains("--rollback")),
         "{advice:?}"
@@ -342,7 +354,7 @@ fn what_was_begun_goes_on_first() {
 }
 
 #[test]
-fn each_state_that_a_crash_leaves_has_a_next_command() {
+fn every_interrupted_state_has_next_command() {
     let members = [
         MemberState::Silent {
             problem: "refused".into(),
@@ -354,20 +366,24 @@ fn each_state_that_a_crash_leaves_has_a_next_command() {
         },
     ];
     for operation in [
-        Operation::Restore,
-        Operation::RestoreFromDisk,
-        Operation::StandDown,
-        Operation::Join,
+        NodeOperation::Restore,
+        NodeOperation::RestoreFromDisk,
+        NodeOperation::StandDown,
+        NodeOperation::Join,
     ] {
         for next in operation.steps() {
             // A finished operation has no journal.
-            if *next == Step::Done && operation != Operation::StandDown {
+            if *next == OperationStep::Done && operation != NodeOperation::StandDown {
                 continue;
             }
-            for way_back in [WayBack::OldMember, WayBack::GiveUp, WayBack::Closed] {
+            for way_back in [
+                RollbackAction::OldMember,
+                RollbackAction::GiveUp,
+                RollbackAction::Closed,
+            ] {
                 for (member, is_undone) in members.iter().zip([false, true, false]) {
                     let found = NodeFacts {
-                        unfinished: Some(Unfinished {
+                        unfinished: Some(UnfinishedOperation {
                             operation,
                             next: *next,
                             way_back,

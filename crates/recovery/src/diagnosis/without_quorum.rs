@@ -2,23 +2,23 @@
 
 use super::facts::{MemberState, NodeFacts, PeerFacts, PeerState};
 use crate::instructions::cluster_restore;
-use crate::instructions::cluster_restore::GONE_MEMBERS;
+use crate::instructions::cluster_restore::GONE_MEMBERS_PLACEHOLDER;
 use restore::options::ranking::RecoveryOption;
 
-pub(super) const NEWEST: &str = "--newest";
-const IF_DATA_IS_WRONG: &str = " To undo unwanted changes, restore to an earlier point in time instead; `etcd-lifeboat \
+pub(super) const NEWEST_FLAG: &str = "--newest";
+const POINT_IN_TIME_HINT: &str = " To undo unwanted changes, restore to an earlier point in time instead; `etcd-lifeboat \
  list` shows the available recovery points.";
 
-pub(super) fn names(facts: &NodeFacts, state: PeerState) -> Vec<String> {
+pub(super) fn peer_names_in_state(facts: &NodeFacts, state: PeerState) -> Vec<String> {
     let peers = facts.peers.iter().filter(|peer| peer.state == state);
     peers.map(|peer| peer.name.clone()).collect()
 }
 
-pub(super) fn quorum_lost(facts: &NodeFacts, best: &RecoveryOption) -> String {
+pub(super) fn describe_quorum_loss(facts: &NodeFacts, best: &RecoveryOption) -> String {
     if facts.peers.is_empty() {
         let text = "etcd is unavailable on this node, which is the cluster's only known member. Try \
          restarting etcd first: if it recovers, no restore is needed and no data is lost.";
-        return text.to_string() + &best_option(facts, best);
+        return text.to_string() + &describe_best_option(facts, best);
     }
     let all = facts.peers.len() + 1;
     let quorum = all / 2 + 1;
@@ -34,7 +34,7 @@ pub(super) fn quorum_lost(facts: &NodeFacts, best: &RecoveryOption) -> String {
              that the cluster has quorum."
         ),
     };
-    let unreachable = names(facts, PeerState::Unreachable);
+    let unreachable = peer_names_in_state(facts, PeerState::Unreachable);
     if !unreachable.is_empty() {
         text += &format!(
             " Cannot reach {}, which may be down or may still be running behind a network \
@@ -44,11 +44,11 @@ pub(super) fn quorum_lost(facts: &NodeFacts, best: &RecoveryOption) -> String {
     }
     text += " Try restarting the failed members first: if the cluster regains quorum, no restore is \
      needed and no data is lost.";
-    text + &best_option(facts, best)
+    text + &describe_best_option(facts, best)
 }
 
 /// Describes the best option, and how to compare it with those of the other nodes.
-pub(super) fn best_option(facts: &NodeFacts, best: &RecoveryOption) -> String {
+pub(super) fn describe_best_option(facts: &NodeFacts, best: &RecoveryOption) -> String {
     let mut text = format!(
         " The most recent recovery point on this node is {} (source: {}).",
         best.recovery_point(),
@@ -64,23 +64,23 @@ pub(super) fn best_option(facts: &NodeFacts, best: &RecoveryOption) -> String {
             );
         }
     }
-    text + IF_DATA_IS_WRONG
+    text + POINT_IN_TIME_HINT
 }
 
-pub(super) fn next_without_quorum(facts: &NodeFacts, source: &'static str) -> Vec<String> {
+pub(super) fn fence_and_restore_commands(facts: &NodeFacts, source: &'static str) -> Vec<String> {
     let mut next = Vec::new();
     for peer in &facts.peers {
         match peer.state {
             PeerState::Answers => next.push(format!(
                 "on {}: {}",
                 peer.name,
-                cluster_restore::stand_down()
+                cluster_restore::fence_command()
             )),
             PeerState::Unreachable => {
                 next.push(format!(
                     "on {}, if it still exists: {}",
                     peer.name,
-                    cluster_restore::stand_down()
+                    cluster_restore::fence_command()
                 ));
             }
             PeerState::Quorum | PeerState::Stopped => {}
@@ -91,8 +91,8 @@ pub(super) fn next_without_quorum(facts: &NodeFacts, source: &'static str) -> Ve
     let without = match facts.peers.iter().all(is_known) {
         true => names,
         // Use a placeholder, because only the user can know these names.
-        false => vec![GONE_MEMBERS],
+        false => vec![GONE_MEMBERS_PLACEHOLDER],
     };
-    next.push(cluster_restore::restore(source, &without));
+    next.push(cluster_restore::restore_command(source, &without));
     next
 }

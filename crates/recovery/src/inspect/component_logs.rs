@@ -1,7 +1,7 @@
 //! Reads the log of a control-plane component to find out why it does not start.
 
-use platform::control_plane::{Part, StartedBy};
-use restore::etcd_log::FailureCause;
+use platform::control_plane::{ComponentInstance, ComponentLauncher};
+use restore::etcd_log::FailureCauseFinder;
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
@@ -15,15 +15,15 @@ const TAIL_BYTES: u64 = 1 << 20;
 const TAIL_LINES: &str = "--lines=3000";
 
 /// Returns the last fatal error, or `None` if there is none or the log is unreadable.
-pub(crate) fn failure_of(part: &Part) -> Option<String> {
+pub(crate) fn last_fatal_error(part: &ComponentInstance) -> Option<String> {
     let log = match &part.started_by {
-        StartedBy::Unit(unit) => journal(unit),
-        StartedBy::Manifest(_) => tail(&newest_pod_log(part.component.name())?),
+        ComponentLauncher::Unit(unit) => read_unit_journal(unit),
+        ComponentLauncher::Manifest(_) => tail(&newest_pod_log(part.component.name())?),
     };
-    FailureCause::in_log(&String::from_utf8_lossy(&log?))
+    FailureCauseFinder::in_log(&String::from_utf8_lossy(&log?))
 }
 
-fn journal(unit: &str) -> Option<Vec<u8>> {
+fn read_unit_journal(unit: &str) -> Option<Vec<u8>> {
     let mut journalctl = Command::new("journalctl");
     journalctl.args(["--no-pager", "--output=cat", TAIL_LINES, "--unit", unit]);
     Some(journalctl.stdin(Stdio::null()).output().ok()?.stdout)

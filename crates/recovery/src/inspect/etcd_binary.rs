@@ -6,11 +6,11 @@
 
 use crate::console::Console;
 use crate::control_plane::{MemberDirs, processes};
-use crate::error::{Result, bail, failed, problem};
-use crate::node::Node;
+use crate::error::{Result, bail, error_context, problem};
+use crate::node::LocalNode;
 use disk::durable_file;
-use disk::regular_file::LocalFile;
-use platform::control_plane::StartedBy;
+use disk::regular_file::RegularFile;
+use platform::control_plane::ComponentLauncher;
 use platform::etcd_version::EtcdVersion;
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -19,51 +19,54 @@ use std::time::{Duration, Instant};
 use text::shell::ShellCommand;
 
 /// Where containerd mounts the image.
-const MOUNT: &str = "/run/etcd-lifeboat-image";
-const ANSWERS_WITHIN: Duration = Duration::from_secs(5);
-const IN_IMAGE: &str = "usr/local/bin/etcd";
+const IMAGE_MOUNT_DIR: &str = "/run/etcd-lifeboat-image";
+const VERSION_TIMEOUT: Duration = Duration::from_secs(5);
+const BINARY_PATH_IN_IMAGE: &str = "usr/local/bin/etcd";
 
 /// Returns the binary, after copying it to `place` if it is not installed on the node.
-pub(crate) fn provide(node: &Node, place: &Path) -> Result<PathBuf> {
+pub(crate) fn locate_or_extract(node: &LocalNode, place: &Path) -> Result<PathBuf> {
     let kept = node.journal.as_ref();
-    let kept = kept.map(|journal| node.dirs(&journal.own_dir()).etcd_program());
+    let kept = kept.map(|journal| node.dirs(&journal.work_dir_name()).saved_etcd_binary());
     let mut copies = [place.to_path_buf()].into_iter().chain(kept);
     if let Some(found) = copies.find(|copy| copy.exists()) {
         return Ok(found);
     }
-    let installed = of_service(node);
+    let installed = systemd_unit_binary(node);
     if let Ok(Some(installed)) = installed {
         return Ok(installed);
     }
-    match running(node)? {
+    match running_binary(node)? {
         Some(program) => copy(&program, place)?,
         None => installed.and_then(|_| copy_from_image(node, place))?,
     }
     Ok(place.into())
 }
 
-fn copy_from_image(node: &Node, place: &Path) -> Result<()> {
+fn copy_from_image(node: &LocalNode, place: &Path) -> Result<()> {
     let image = image(node)?;
-    durable_file::create_dir_all(Path::new(MOUNT))
-        .map_err(failed(format!("cannot create {MOUNT}")))?;
+    durable_file::create_dir_all(Path::new(IMAGE_MOUNT_DIR))
+        .map_err(error_context(format!("cannot create {IMAGE_MOUNT_DIR}")))?;
     // An earlier run may have been killed before it unmounted the image.
-    let _ = containerd(&["images", "unmount", "--rm", MOUNT]);
-    containerd(&["images", "mount", image, MOUNT]).map_err(failed(format!(
+    let _ = run_ctr(&["images", "unmount", "--rm", IMAGE_MOUNT_DIR]);
+    run_ctr(&["images", "mount", image, IMAGE_MOUNT_DIR]).map_err(error_context(format!(
         "cannot extract the etcd binary: etcd is not running, and containerd cannot mount image \
          {image}"
     )))?;
-    let copied = copy(&Path::new(MOUNT).join(IN_IMAGE), place);
-    containerd(&["images", "unmount", "--rm", MOUNT])?;
+    let copied = copy(
+        &Path::new(IMAGE_MOUNT_DIR).join(BINARY_PATH_IN_IMAGE),
+        place,
+    );
+    run_ctr(&["images", "unmount", "--rm", IMAGE_MOUNT_DIR])?;
     copied
 }
 
 /// Saves the binary of a running etcd that is not installed on the node. Once etcd is stopped, it
 /// can be extracted only from containerd, not from other runtimes.
-pub(crate) fn keep_if_it_runs(node: &Node, dirs: &MemberDirs, console: &dyn Console) {
-    let place = dirs.etcd_program();
-    if !matches!(of_service(node), Ok(Some(_)))
+pub(crate) fn save_if_running(node: &LocalNode, dirs: &MemberDirs, console: &dyn Console) {
+    let place = dirs.saved_etcd_binary();
+    if !matches!(systemd_unit_binary(node), Ok(Some(_)))
         && place.symlink_metadata().is_err()
-        && let Ok(Some(program)) = running(node)
+        && let Ok(Some(program)) = running_binary(node)
         && let Err(error) = copy(&program, &place)
     {
         console.report(&format!(
@@ -74,17 +77,17 @@ pub(crate) fn keep_if_it_runs(node: &Node, dirs: &MemberDirs, console: &dyn Cons
 }
 
 /// Returns the executable of the process that has the database open.
-fn running(node: &Node) -> Result<Option<PathBuf>> {
+fn running_binary(node: &LocalNode) -> Result<Option<PathBuf>> {
     let db = node.data_dir().join("member/snap/db");
     let mut pids = node.etcd_processes()?.into_iter();
-    let own = pids.find(|pid| processes::has_open(*pid, &db));
+    let own = pids.find(|pid| processes::has_file_open(*pid, &db));
     Ok(own.map(|pid| format!("/proc/{pid}/exe").into()))
 }
 
 /// Returns the binary that systemd starts. Rejects scripts, which may run etcd in a container.
-fn of_service(node: &Node) -> Result<Option<PathBuf>> {
-    let etcd = node.etcd()?;
-    let StartedBy::Unit(unit) = &etcd.started_by else {
+fn systemd_unit_binary(node: &LocalNode) -> Result<Option<PathBuf>> {
+    let etcd = node.etcd_component()?;
+    let ComponentLauncher::Unit(unit) = &etcd.started_by else {
         return Ok(None);
     };
     let program = etcd.command.first().map(PathBuf::from);
@@ -105,14 +108,14 @@ fn is_elf(program: &Path) -> bool {
 }
 
 /// Returns the etcd version that will start, from the image tag or else from the binary.
-pub(crate) fn version(node: &Node) -> Option<EtcdVersion> {
+pub(crate) fn version(node: &LocalNode) -> Option<EtcdVersion> {
     if let Some(version) = node.control_plane.member.version {
         return Some(version);
     }
     // An image pinned by digest has no version tag, so ask the binary that will be restarted.
-    let program = match of_service(node) {
+    let program = match systemd_unit_binary(node) {
         Ok(Some(program)) => program,
-        _ => running(node).ok()??,
+        _ => running_binary(node).ok()??,
     };
     let mut child = Command::new(program)
         .arg("--version")
@@ -121,7 +124,7 @@ pub(crate) fn version(node: &Node) -> Option<EtcdVersion> {
         .stderr(Stdio::null())
         .spawn()
         .ok()?;
-    let deadline = Instant::now() + ANSWERS_WITHIN;
+    let deadline = Instant::now() + VERSION_TIMEOUT;
     while child.try_wait().ok()?.is_none() {
         if Instant::now() > deadline {
             let _ = child.kill();
@@ -139,19 +142,19 @@ pub(crate) fn version(node: &Node) -> Option<EtcdVersion> {
     version.trim().parse().ok()
 }
 
-fn image(node: &Node) -> Result<&str> {
-    let image = node.etcd()?.image.as_deref();
+fn image(node: &LocalNode) -> Result<&str> {
+    let image = node.etcd_component()?.image.as_deref();
     // The image name must not be parsed as a flag of `ctr`.
     let image = image.filter(|image| !image.starts_with('-'));
     image.ok_or_else(|| problem!("the etcd manifest does not specify an image"))
 }
 
-fn containerd(args: &[&str]) -> Result<String> {
+fn run_ctr(args: &[&str]) -> Result<String> {
     let mut ctr = Command::new("ctr");
     ctr.args(["--namespace", "k8s.io"]).args(args);
     let output = ctr
         .output()
-        .map_err(failed("cannot run ctr (the containerd CLI)"))?;
+        .map_err(error_context("cannot run ctr (the containerd CLI)"))?;
     if !output.status.success() {
         let problem = String::from_utf8_lossy(&output.stderr);
         bail!(
@@ -166,8 +169,8 @@ fn containerd(args: &[&str]) -> Result<String> {
 fn copy(program: &Path, place: &Path) -> Result<()> {
     if let Some(dir) = place.parent() {
         durable_file::create_dir_all(dir)
-            .map_err(failed(format!("cannot create {}", dir.display())))?;
+            .map_err(error_context(format!("cannot create {}", dir.display())))?;
     }
-    durable_file::copy_program(&LocalFile::open(program)?, place)
-        .map_err(failed(format!("cannot copy {}", program.display())))
+    durable_file::copy_executable(&RegularFile::open(program)?, place)
+        .map_err(error_context(format!("cannot copy {}", program.display())))
 }

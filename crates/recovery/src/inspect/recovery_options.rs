@@ -3,13 +3,16 @@
 use crate::console::Console;
 use crate::inspect::{cluster_identity, etcd_binary};
 use crate::journal::Journal;
-use crate::node::Node;
-use restore::{Accepted, Backups, MemberFiles, RecoveryOptions, RestoreError};
+use crate::node::LocalNode;
+use restore::{BackupSelection, MemberFiles, RecoveryOptions, RestoreError, SourceCheckOptions};
 use std::path::{Path, PathBuf};
 
 /// Returns the source checks for the node, relaxed by any flags recorded in `journal`.
-pub(crate) fn accepted(node: &Node, journal: Option<&Journal>) -> Accepted {
-    Accepted {
+pub(crate) fn source_check_options(
+    node: &LocalNode,
+    journal: Option<&Journal>,
+) -> SourceCheckOptions {
+    SourceCheckOptions {
         etcd_version: etcd_binary::version(node),
         skip_hash_check: journal.is_some_and(|journal| journal.skip_hash_check),
         allow_corrupt_alarm: journal.is_some_and(|journal| journal.allow_corrupt_alarm),
@@ -19,43 +22,49 @@ pub(crate) fn accepted(node: &Node, journal: Option<&Journal>) -> Accepted {
 /// Validates the backups in the history of `latest`, and `member`, which is a pair of data and WAL
 /// directories.
 pub(crate) fn find(
-    node: &Node,
+    node: &LocalNode,
     latest: Option<&str>,
     member: Option<(PathBuf, Option<PathBuf>)>,
-    accepted: Accepted,
+    accepted: SourceCheckOptions,
     console: &dyn Console,
 ) -> RecoveryOptions {
-    let backups = Backups {
+    let backups = BackupSelection {
         root: &node.backup_path,
         latest,
-        is_of_cluster: &|backup| cluster_identity::can_be_of(node, backup),
+        is_of_cluster: &|backup| cluster_identity::may_belong_to_cluster(node, backup),
     };
     with_member(node, &backups, member, accepted, console)
 }
 
 /// Validates a member without comparing it with any backup.
-pub(crate) fn of_member_alone(
-    node: &Node,
+pub(crate) fn find_without_backups(
+    node: &LocalNode,
     member: (PathBuf, Option<PathBuf>),
     console: &dyn Console,
 ) -> RecoveryOptions {
-    let backups = Backups {
+    let backups = BackupSelection {
         root: &node.backup_path,
         latest: None,
         is_of_cluster: &|_| false,
     };
-    with_member(node, &backups, Some(member), accepted(node, None), console)
+    with_member(
+        node,
+        &backups,
+        Some(member),
+        source_check_options(node, None),
+        console,
+    )
 }
 
 fn with_member(
-    node: &Node,
-    backups: &Backups<'_>,
+    node: &LocalNode,
+    backups: &BackupSelection<'_>,
     member: Option<(PathBuf, Option<PathBuf>)>,
-    accepted: Accepted,
+    accepted: SourceCheckOptions,
     console: &dyn Console,
 ) -> RecoveryOptions {
     let etcd = |dir: &Path| {
-        etcd_binary::provide(node, &dir.join("etcd")).map_err(RestoreError::not_replayed)
+        etcd_binary::locate_or_extract(node, &dir.join("etcd")).map_err(RestoreError::not_replayed)
     };
     let exists = |data_dir: &Path| data_dir.join("member").symlink_metadata().is_ok();
     let member = member.as_ref();

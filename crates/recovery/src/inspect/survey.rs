@@ -1,36 +1,41 @@
 //! Gathers the state of the node, its peers and its backups without changing anything.
 
-use crate::console::{Console, Shown};
-use crate::diagnosis::{BackupFacts, DiskState, MemberState, NodeFacts, PeerFacts, Unfinished};
+use crate::console::{Console, ConsoleMessage};
+use crate::diagnosis::{
+    BackupFacts, DataDirState, MemberState, NodeFacts, PeerFacts, UnfinishedOperation,
+};
 use crate::error::{Result, problem};
 use crate::inspect::cluster_identity;
 use crate::local_backups;
-use crate::node::Node;
+use crate::node::LocalNode;
 use crate::peers::{
-    Endpoint, Names, Peer, client_endpoints, discover_client_urls, look_at, names_of,
-    peers_of_record,
+    PeerAddresses, PeerEndpoint, PeerUrlsByName, client_endpoints, discover_client_urls,
+    peer_urls_by_name, peers_from_urls, probe_peer,
 };
 use etcd_client::{MemberClient, MemberError};
 use etcd_file::membership::StoredMember;
 use restore::new_cluster::initial_cluster::InitialCluster;
-use restore::{LATEST, OldMember, QUESTION, RestoreError, choose, is_locked, latest};
+use restore::{
+    INCARNATION_PROMPT, LATEST, RestoreError, StoppedMember, find_latest_backup, is_locked,
+    resolve_snapshot,
+};
 use std::path::{Path, PathBuf};
 use tokio::task::JoinSet;
 
 /// The facts for a diagnosis, and the sources that they came from.
-pub(crate) struct Survey {
+pub(crate) struct NodeSurvey {
     pub(crate) facts: NodeFacts,
     /// The node's old member, if its files can be read.
-    pub(crate) old: Option<OldMember>,
+    pub(crate) old: Option<StoppedMember>,
     /// The cluster ID of the node's member, if it responds or its files are readable.
     pub(crate) own_cluster_id: Option<u64>,
     /// The client endpoints of the peers that reported their cluster ID.
-    pub(crate) endpoints: Vec<Endpoint>,
+    pub(crate) endpoints: Vec<PeerEndpoint>,
 }
 
-impl Survey {
+impl NodeSurvey {
     /// Returns the endpoints of the peers that have quorum.
-    pub(crate) fn with_quorum(&self) -> impl Iterator<Item = &Endpoint> {
+    pub(crate) fn with_quorum(&self) -> impl Iterator<Item = &PeerEndpoint> {
         self.endpoints.iter().filter(|endpoint| endpoint.has_quorum)
     }
 
@@ -43,14 +48,14 @@ impl Survey {
     }
 }
 
-pub(crate) async fn survey(node: &Node) -> Survey {
+pub(crate) async fn survey(node: &LocalNode) -> NodeSurvey {
     survey_with(node, &[]).await
 }
 
 /// Surveys the node, and also probes `members`, which come from a backup.
-pub(crate) async fn survey_with(node: &Node, members: &[StoredMember]) -> Survey {
-    let (member, live_peers, live_cluster_id) = own_member(node).await;
-    let (disk, old) = disk(node);
+pub(crate) async fn survey_with(node: &LocalNode, members: &[StoredMember]) -> NodeSurvey {
+    let (member, live_peers, live_cluster_id) = probe_own_member(node).await;
+    let (disk, old) = inspect_data_dir(node);
     // A corrupt WAL or a starting etcd must not hide the other members.
     let salvaged = match (&old, &member) {
         (None, MemberState::Silent { .. }) => salvage(node),
@@ -61,28 +66,28 @@ pub(crate) async fn survey_with(node: &Node, members: &[StoredMember]) -> Survey
     // A member that was reset knows no peers, but the backup does.
     let known = [
         live_peers,
-        on_disk.and_then(peers_of_old),
-        backup.as_ref().map(|(_, peers)| peers_of_record(peers)),
-        Some(peers_of_database(members)),
-        Some(peers_of_manifest(node)),
+        on_disk.and_then(peers_from_stopped_member),
+        backup.as_ref().map(|(_, peers)| peers_from_urls(peers)),
+        Some(peers_from_database(members)),
+        Some(peers_from_manifest(node)),
     ];
-    let others = others(node, known.into_iter().flatten().flatten());
-    let (peers, endpoints) = look_at_peers(node, others).await;
+    let others = distinct_peers(node, known.into_iter().flatten().flatten());
+    let (peers, endpoints) = probe_peers(node, others).await;
     let backup = backup.map(|(facts, _)| facts);
-    let unfinished = node.journal.as_ref().map(|journal| Unfinished {
+    let unfinished = node.journal.as_ref().map(|journal| UnfinishedOperation {
         operation: journal.operation,
         next: journal.next,
-        way_back: node.way_back(journal),
+        way_back: node.rollback_action(journal),
         is_undone: journal.is_undone,
         had_quorum: journal.had_quorum,
     });
     let own_cluster_id = live_cluster_id.or(on_disk.and_then(|old| old.cluster_id));
-    let is_in_other = |endpoint: &&Endpoint| {
+    let is_in_other = |endpoint: &&PeerEndpoint| {
         let is_other = live_cluster_id.is_some_and(|own| own != endpoint.cluster_id);
         endpoint.has_quorum && is_other
     };
     let in_other_cluster = endpoints.iter().filter(is_in_other);
-    Survey {
+    NodeSurvey {
         facts: NodeFacts {
             unfinished,
             in_other_cluster: in_other_cluster.map(|one| one.name.clone()).collect(),
@@ -104,12 +109,12 @@ pub(crate) async fn survey_with(node: &Node, members: &[StoredMember]) -> Survey
 
 /// Returns the names of the peers that have quorum. `members` come from a snapshot that may belong
 /// to any cluster, so they only supply client URLs for peers that this node's own files list.
-pub async fn peers_with_quorum(node: &Node, members: &[StoredMember]) -> Vec<String> {
+pub async fn peers_with_quorum(node: &LocalNode, members: &[StoredMember]) -> Vec<String> {
     let mut configured = salvage(node)
         .as_ref()
-        .and_then(peers_of_old)
+        .and_then(peers_from_stopped_member)
         .unwrap_or_default();
-    configured.extend(peers_of_manifest(node));
+    configured.extend(peers_from_manifest(node));
     for peer in configured
         .iter_mut()
         .filter(|peer| peer.client_urls.is_empty())
@@ -117,21 +122,21 @@ pub async fn peers_with_quorum(node: &Node, members: &[StoredMember]) -> Vec<Str
         let same = members.iter().find(|one| one.peer_urls == peer.peer_urls);
         peer.client_urls = same.map_or_else(Vec::new, |same| same.client_urls.clone());
     }
-    let (_, endpoints) = look_at_peers(node, others(node, configured.into_iter())).await;
+    let (_, endpoints) = probe_peers(node, distinct_peers(node, configured.into_iter())).await;
     let with_quorum = endpoints.into_iter().filter(|one| one.has_quorum);
     with_quorum.map(|one| one.name).collect()
 }
 
-fn salvage(node: &Node) -> Option<OldMember> {
-    let (data_dir, wal_dir) = node.old_data();
-    let (old, _) = OldMember::salvage(&data_dir, wal_dir.as_deref()).ok()?;
+fn salvage(node: &LocalNode) -> Option<StoppedMember> {
+    let (data_dir, wal_dir) = node.old_data_dirs();
+    let (old, _) = StoppedMember::salvage(&data_dir, wal_dir.as_deref()).ok()?;
     Some(old)
 }
 
 /// Returns whether the member is behind a backup of the same cluster, which indicates a restore
 /// rather than a reset.
 async fn serves_older_data(
-    node: &Node,
+    node: &LocalNode,
     member: &MemberState,
     backup: Option<&BackupFacts>,
 ) -> bool {
@@ -141,14 +146,18 @@ async fn serves_older_data(
     if *revision >= backup.revision {
         return false;
     }
-    let own = cluster_identity::own_uid(node, false).await;
-    own.is_some() && own == cluster_identity::uid_in(node, &node.backup_path.join(&backup.name))
+    let own = cluster_identity::local_cluster_uid(node, false).await;
+    own.is_some()
+        && own == cluster_identity::read_cluster_uid(node, &node.backup_path.join(&backup.name))
 }
 
 /// Deduplicates `known` and removes this node's own member.
-fn others(node: &Node, known: impl Iterator<Item = Peer>) -> Vec<Peer> {
+fn distinct_peers(
+    node: &LocalNode,
+    known: impl Iterator<Item = PeerAddresses>,
+) -> Vec<PeerAddresses> {
     let own_urls = node.peer_urls();
-    let mut others: Vec<Peer> = Vec::new();
+    let mut others: Vec<PeerAddresses> = Vec::new();
     for peer in known {
         let is_same = |name: &str, urls: &[String]| {
             peer.name == name || peer.peer_urls.iter().any(|url| urls.contains(url))
@@ -164,16 +173,18 @@ fn others(node: &Node, known: impl Iterator<Item = Peer>) -> Vec<Peer> {
     others
 }
 
-async fn own_member(node: &Node) -> (MemberState, Option<Vec<Peer>>, Option<u64>) {
+async fn probe_own_member(
+    node: &LocalNode,
+) -> (MemberState, Option<Vec<PeerAddresses>>, Option<u64>) {
     let silent = |error: MemberError| MemberState::Silent {
         problem: error.to_string(),
     };
-    let member = match MemberClient::connect(&node.own_member()).await {
+    let member = match MemberClient::connect(&node.local_connection()).await {
         Ok(member) => member,
         Err(error) => return (silent(error), None, None),
     };
     let peers = member.members().await.ok().map(|all| {
-        let peers = all.into_iter().map(|peer| Peer {
+        let peers = all.into_iter().map(|peer| PeerAddresses {
             name: name_or_id(peer.name, peer.id),
             peer_urls: peer.peer_urls,
             client_urls: peer.client_urls,
@@ -182,7 +193,7 @@ async fn own_member(node: &Node) -> (MemberState, Option<Vec<Peer>>, Option<u64>
     });
     let status = member.status().await;
     let cluster_id = status.as_ref().ok().map(|status| status.cluster_id);
-    let state = match (status, member.agreed_revision().await) {
+    let state = match (status, member.linearizable_revision().await) {
         (Ok(status), Ok(Some(revision))) => MemberState::Quorum {
             learner: status.learner,
             revision,
@@ -212,19 +223,19 @@ pub(crate) fn name_or_id(name: String, id: u64) -> String {
     }
 }
 
-fn disk(node: &Node) -> (DiskState, Option<OldMember>) {
-    let (data_dir, wal_dir) = node.old_data();
+fn inspect_data_dir(node: &LocalNode) -> (DataDirState, Option<StoppedMember>) {
+    let (data_dir, wal_dir) = node.old_data_dirs();
     if is_locked(&data_dir) {
-        return (DiskState::InUse, None);
+        return (DataDirState::InUse, None);
     }
     if data_dir.join("member").symlink_metadata().is_err() {
-        return (DiskState::Missing, None);
+        return (DataDirState::Missing, None);
     }
-    match OldMember::read(&data_dir, wal_dir.as_deref()) {
+    match StoppedMember::read(&data_dir, wal_dir.as_deref()) {
         Ok(old) => {
             let membership = old.facts.membership.as_ref();
             let is_own = |id: &u64| Some(*id) == old.member_id;
-            let state = DiskState::Readable {
+            let state = DataDirState::Readable {
                 revision: old.revision,
                 unapplied_entries: old
                     .last_index
@@ -240,28 +251,28 @@ fn disk(node: &Node) -> (DiskState, Option<OldMember>) {
             };
             (state, Some(old))
         }
-        Err(RestoreError::EtcdRuns { .. }) => (DiskState::InUse, None),
+        Err(RestoreError::EtcdRuns { .. }) => (DataDirState::InUse, None),
         Err(error) => {
             let problem = error.cause();
-            (DiskState::Damaged { problem }, None)
+            (DataDirState::Damaged { problem }, None)
         }
     }
 }
 
-fn peers_of_old(old: &OldMember) -> Option<Vec<Peer>> {
-    Some(peers_of_database(&old.facts.membership.as_ref()?.members))
+fn peers_from_stopped_member(old: &StoppedMember) -> Option<Vec<PeerAddresses>> {
+    Some(peers_from_database(&old.facts.membership.as_ref()?.members))
 }
 
 /// Returns the peers in the member's `--initial-cluster`.
-fn peers_of_manifest(node: &Node) -> Vec<Peer> {
+fn peers_from_manifest(node: &LocalNode) -> Vec<PeerAddresses> {
     let members = node.control_plane.member.initial_cluster.as_deref();
     let members = members.and_then(|members| InitialCluster::parse(members).ok());
-    let members = members.map(|members| peers_of_record(members.members()));
+    let members = members.map(|members| peers_from_urls(members.members()));
     members.unwrap_or_default()
 }
 
-fn peers_of_database(members: &[StoredMember]) -> Vec<Peer> {
-    let members = members.iter().map(|member| Peer {
+fn peers_from_database(members: &[StoredMember]) -> Vec<PeerAddresses> {
+    let members = members.iter().map(|member| PeerAddresses {
         name: name_or_id(member.name.clone(), member.id),
         peer_urls: member.peer_urls.clone(),
         client_urls: member.client_urls.clone(),
@@ -270,30 +281,34 @@ fn peers_of_database(members: &[StoredMember]) -> Vec<Peer> {
 }
 
 /// Returns this cluster's best verified backup, and the members that it lists.
-pub(crate) fn best_backup(node: &Node) -> Option<(BackupFacts, Names)> {
+pub(crate) fn best_backup(node: &LocalNode) -> Option<(BackupFacts, PeerUrlsByName)> {
     let entry = local_backups::best_backup(
         &node.backup_path,
-        |backup| cluster_identity::can_be_of(node, backup),
-        |backup| cluster_identity::uid_in(node, backup),
+        |backup| cluster_identity::may_belong_to_cluster(node, backup),
+        |backup| cluster_identity::read_cluster_uid(node, backup),
     )?;
-    let record = entry.record()?;
+    let record = entry.metadata()?;
     let facts = BackupFacts {
         name: entry.name.clone(),
         revision: record.snapshot.revision,
         finished_at: record.finished_at,
     };
-    Some((facts, names_of(record)))
+    Some((facts, peer_urls_by_name(record)))
 }
 
 /// Resolves the backup that the user specified. For `latest`, explains the choice or prompts.
-pub(crate) fn chosen_backup(node: &Node, text: &str, console: &dyn Console) -> Result<PathBuf> {
+pub(crate) fn resolve_backup(
+    node: &LocalNode,
+    text: &str,
+    console: &dyn Console,
+) -> Result<PathBuf> {
     let root = &node.backup_path;
     if text != LATEST {
-        return Ok(choose(text, root)?.path);
+        return Ok(resolve_snapshot(text, root)?.path);
     }
-    let can_be_of = |backup: &Path| cluster_identity::can_be_of(node, backup);
-    let latest = latest(root, can_be_of, |backup| {
-        cluster_identity::uid_in(node, backup)
+    let can_be_of = |backup: &Path| cluster_identity::may_belong_to_cluster(node, backup);
+    let latest = find_latest_backup(root, can_be_of, |backup| {
+        cluster_identity::read_cluster_uid(node, backup)
     })?;
     let latest = latest.ok_or_else(|| {
         let root = root.display();
@@ -303,22 +318,25 @@ pub(crate) fn chosen_backup(node: &Node, text: &str, console: &dyn Console) -> R
         )
     })?;
     if latest.others.is_empty() {
-        console.show(Shown::Reason(&latest.reason));
+        console.show(ConsoleMessage::Reason(&latest.reason));
         return Ok(root.join(latest.entry.name));
     }
-    Ok(root.join(console.choose(QUESTION, &latest.options())?))
+    Ok(root.join(console.choose(INCARNATION_PROMPT, &latest.options())?))
 }
 
 /// Probes all peers concurrently, because each may take until its timeout.
-async fn look_at_peers(node: &Node, mut peers: Vec<Peer>) -> (Vec<PeerFacts>, Vec<Endpoint>) {
+async fn probe_peers(
+    node: &LocalNode,
+    mut peers: Vec<PeerAddresses>,
+) -> (Vec<PeerFacts>, Vec<PeerEndpoint>) {
     discover_client_urls(&mut peers).await;
     let mut looks = JoinSet::new();
     for (place, peer) in peers.into_iter().enumerate() {
-        let connections: Vec<_> = client_endpoints(&peer, &node.found().endpoint)
+        let connections: Vec<_> = client_endpoints(&peer, &node.discovered_etcd().endpoint)
             .iter()
-            .map(|endpoint| node.member_at(endpoint))
+            .map(|endpoint| node.connection_to(endpoint))
             .collect();
-        looks.spawn(async move { (place, look_at(peer, connections).await) });
+        looks.spawn(async move { (place, probe_peer(peer, connections).await) });
     }
     let mut seen: Vec<_> = looks.join_all().await;
     seen.sort_by_key(|(place, _)| *place);

@@ -1,31 +1,31 @@
 //! Builds the `etcd-lifeboat cluster-restore` commands that are suggested to the user.
 
 use super::Instruction;
-use platform::{Platform, RestoredBy};
+use platform::{Platform, RestoreMethod};
 use text::shell::ShellCommand;
 
 /// The base command. Without arguments, it diagnoses the node.
 pub const COMMAND: &str = "etcd-lifeboat cluster-restore";
 
 /// A placeholder for the members that only the user can confirm to be gone.
-pub const GONE_MEMBERS: &str = "POWERED-OFF-OR-FENCED-MEMBERS";
+pub const GONE_MEMBERS_PLACEHOLDER: &str = "POWERED-OFF-OR-FENCED-MEMBERS";
 
 /// Returns the command that stops a node's control plane and moves its member aside.
 #[must_use]
-pub fn stand_down() -> String {
+pub fn fence_command() -> String {
     format!("{COMMAND} --stand-down")
 }
 
 /// Returns the command that rejoins a node with an empty member.
 #[must_use]
-pub fn join() -> String {
+pub fn join_command() -> String {
     format!("{COMMAND} --join")
 }
 
 /// Returns the command that starts a new cluster. `source` is fixed text, such as `latest`,
 /// `--newest` or a placeholder. `without` lists all other members of the old cluster.
 #[must_use]
-pub fn restore(source: &'static str, without: &[&str]) -> String {
+pub fn restore_command(source: &'static str, without: &[&str]) -> String {
     let without = (!without.is_empty()).then(|| without.join(","));
     ShellCommand::new(COMMAND)
         .literal(source)
@@ -35,7 +35,7 @@ pub fn restore(source: &'static str, without: &[&str]) -> String {
 
 /// Returns the commands that resume the restored node after the user has inspected it.
 #[must_use]
-pub fn go_on() -> [String; 2] {
+pub fn continue_commands() -> [String; 2] {
     [
         format!("{COMMAND} --continue"),
         "systemctl restart kubelet".into(),
@@ -44,10 +44,10 @@ pub fn go_on() -> [String; 2] {
 
 /// Returns the commands that join another node of the old cluster to the restored one.
 #[must_use]
-pub fn join_restored() -> [String; 3] {
+pub fn rejoin_commands() -> [String; 3] {
     [
-        format!("{}    # unless already fenced", stand_down()),
-        join(),
+        format!("{}    # unless already fenced", fence_command()),
+        join_command(),
         format!("{COMMAND} --continue      # only if the output tells you to"),
     ]
 }
@@ -55,7 +55,7 @@ pub fn join_restored() -> [String; 3] {
 /// Returns the step that extracts etcd-lifeboat from its image with containerd. Returns `None` on
 /// platforms where the static binary must be copied instead.
 #[must_use]
-pub fn get_program(platform: Platform, image: &str) -> Option<Instruction> {
+pub fn install_binary_step(platform: Platform, image: &str) -> Option<Instruction> {
     let ctr = match platform {
         Platform::K3s => "k3s ctr",
         Platform::Rke2 => {
@@ -86,21 +86,21 @@ pub fn get_program(platform: Platform, image: &str) -> Option<Instruction> {
 
 /// Returns the step that fences nodes before a restore.
 #[must_use]
-pub fn stop(text: String) -> Instruction {
+pub fn fence_step(text: String) -> Instruction {
     Instruction {
         text,
-        commands: vec![stand_down()],
+        commands: vec![fence_command()],
     }
 }
 
 /// Warns that two of three old members are enough to revive the old cluster.
-pub const ONE_AT_A_TIME: &str = "If any of the other nodes are powered off, start them one at a \
+pub const ONE_AT_A_TIME_WARNING: &str = "If any of the other nodes are powered off, start them one at a \
  time and immediately fence each one with --stand-down. Otherwise, they could regain quorum \
  among themselves and form a second cluster with the old data. ";
 
 /// Returns the commands that inspect the cluster from a node where root has no kubeconfig.
 #[must_use]
-pub fn look(platform: Platform) -> Vec<String> {
+pub fn inspect_commands(platform: Platform) -> Vec<String> {
     let config = platform.admin_kubeconfig();
     let config = config.map(|path| {
         ShellCommand::new("export")
@@ -113,7 +113,7 @@ pub fn look(platform: Platform) -> Vec<String> {
 
 /// Returns the steps that follow a restore on the node `first`.
 #[must_use]
-pub fn after_restore(platform: Platform, first: &str, others: &[&str]) -> Vec<Instruction> {
+pub fn post_restore_steps(platform: Platform, first: &str, others: &[&str]) -> Vec<Instruction> {
     let mut steps = vec![
         Instruction {
             text: format!(
@@ -121,25 +121,25 @@ pub fn after_restore(platform: Platform, first: &str, others: &[&str]) -> Vec<In
                  missing from the node list. Such a node joined after the backup was taken, \
                  and its pods may still be using volumes:"
             ),
-            commands: look(platform),
+            commands: inspect_commands(platform),
         },
         Instruction {
             text: format!("On {first}, start the controllers and restart the kubelet:"),
-            commands: go_on().into(),
+            commands: continue_commands().into(),
         },
     ];
     // This platform has a single node, and its controllers started with the service.
-    if platform.restored_by() == Some(RestoredBy::OneService) {
+    if platform.restore_method() == Some(RestoreMethod::OneService) {
         steps.truncate(1);
         return steps;
     }
     if !others.is_empty() {
         steps.push(Instruction {
             text: format!(
-                "{ONE_AT_A_TIME}Rejoin {}, one node at a time:",
+                "{ONE_AT_A_TIME_WARNING}Rejoin {}, one node at a time:",
                 others.join(", ")
             ),
-            commands: join_restored().into(),
+            commands: rejoin_commands().into(),
         });
     }
     steps.push(Instruction::new(

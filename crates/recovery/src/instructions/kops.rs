@@ -8,14 +8,14 @@ use super::Instruction;
 use text::shell::ShellCommand;
 
 /// Placeholders, in the kOps naming scheme, for when the backup stores are unknown.
-const UNKNOWN_STORES: [&str; 2] = [
+const PLACEHOLDER_STORES: [&str; 2] = [
     "s3://STATE-STORE/CLUSTER/backups/etcd/main",
     "s3://STATE-STORE/CLUSTER/backups/etcd/events",
 ];
 
 /// Extracts the `--backup-store` URLs from etcd-manager's manifests.
 #[must_use]
-pub fn stores(manifests: &[String]) -> Vec<String> {
+pub fn backup_stores(manifests: &[String]) -> Vec<String> {
     let mut stores: Vec<String> = manifests
         .iter()
         .filter_map(|text| text.split_once("--backup-store="))
@@ -32,7 +32,7 @@ pub fn stores(manifests: &[String]) -> Vec<String> {
 #[must_use]
 pub fn restore(stores: &[String]) -> Vec<Instruction> {
     let stores = if stores.is_empty() {
-        UNKNOWN_STORES.map(String::from).to_vec()
+        PLACEHOLDER_STORES.map(String::from).to_vec()
     } else {
         stores.to_vec()
     };
@@ -92,7 +92,7 @@ pub fn restore(stores: &[String]) -> Vec<Instruction> {
 
 /// Explains how to retrieve objects from an etcd-lifeboat backup on kOps.
 #[must_use]
-pub fn own_backup(path: &str) -> Instruction {
+pub fn scratch_restore_step(path: &str) -> Instruction {
     let restore = ShellCommand::new("etcd-lifeboat restore")
         .arg(path)
         .flag("--data-dir /root/etcd-scratch");
@@ -112,13 +112,13 @@ mod tests {
     /// Checked against kubernetes/kops: `docs/operations/etcd_backup_restore_encryption.md` (commit
     /// 02d7c62) and `pkg/model/components/etcdmanager/tests/minimal/tasks.yaml` (commit 0129d23).
     #[test]
-    fn the_commands_name_the_stores_of_this_cluster() {
+    fn commands_use_stores_from_manifests() {
         let manifest = |name: &str| {
             format!(
                 "    - mkfifo /tmp/pipe; exec /etcd-manager\n        --backup-store=s3://a/b.example.com/backups/etcd/{name}\n        --client-urls=https://__name__:4001"
             )
         };
-        let stores = stores(&[manifest("events"), manifest("main"), "kind: Pod".into()]);
+        let stores = backup_stores(&[manifest("events"), manifest("main"), "kind: Pod".into()]);
         let steps = restore(&stores);
         let commands = |number: usize| steps.get(number).unwrap().commands.clone();
         assert_eq!(

@@ -8,7 +8,7 @@ use text::shell::ShellCommand;
 
 /// Returns the steps for replacing the destroyed `node`, to be run on the healthy node `working`.
 #[must_use]
-pub fn replace(node: &str, working: &str) -> Vec<Instruction> {
+pub fn replace_node(node: &str, working: &str) -> Vec<Instruction> {
     let define_etcdctl = ShellCommand::new("etcdctl() { kubectl -n kube-system exec")
         .arg(format!("etcd-{working}"))
         .literal("-- etcdctl --cacert=/etc/kubernetes/pki/etcd/ca.crt")

@@ -12,4 +12,4 @@ pub mod openshift;
 pub mod rancher;
 pub mod scenarios;
 
-pub use text::instruction::{Instruction, numbered};
+pub use text::instruction::{Instruction, format_numbered};

@@ -8,15 +8,15 @@
 use super::Instruction;
 use text::shell::ShellCommand;
 
-pub const SCRIPTS: &str = "/usr/local/bin";
+pub const SCRIPTS_DIR: &str = "/usr/local/bin";
 /// The container name of etcd-lifeboat's backup servers. Up to 4.20, the scripts wait for every
 /// container with this name to exit.
-const OUR_CONTAINER: &str = "\"etcd-backup-server\"";
+const BACKUP_SERVER_CONTAINER: &str = "\"etcd-backup-server\"";
 const KUBECONFIG: &str = "/etc/kubernetes/static-pod-resources/kube-apiserver-certs/secrets/node-kubeconfigs/localhost.kubeconfig";
 
 /// The capabilities of the recovery scripts on a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Scripts {
+pub struct OpenShiftScripts {
     /// `disable-etcd.sh` and `quorum-restore.sh` exist, and `cluster-restore.sh` bumps the revision
     /// automatically (4.18 and later).
     pub stops_and_keeps: bool,
@@ -24,31 +24,31 @@ pub struct Scripts {
     pub waits_for_ours: bool,
 }
 
-impl Scripts {
+impl OpenShiftScripts {
     /// Detects the capabilities from the contents of `cluster-restore.sh` and `quorum-restore.sh`.
     #[must_use]
-    pub fn of_node(cluster_restore: &str, quorum_restore: Option<&str>) -> Self {
-        Scripts {
+    pub fn from_contents(cluster_restore: &str, quorum_restore: Option<&str>) -> Self {
+        OpenShiftScripts {
             stops_and_keeps: quorum_restore.is_some(),
-            waits_for_ours: cluster_restore.contains(OUR_CONTAINER),
+            waits_for_ours: cluster_restore.contains(BACKUP_SERVER_CONTAINER),
         }
     }
 
     /// Infers the capabilities when the node cannot be inspected. OpenShift 4.18 is Kubernetes
     /// 1.31.
     #[must_use]
-    pub fn of_version(kubernetes_minor: u32) -> Self {
-        Scripts {
+    pub fn for_version(kubernetes_minor: u32) -> Self {
+        OpenShiftScripts {
             stops_and_keeps: kubernetes_minor >= 31,
             waits_for_ours: (31..=33).contains(&kubernetes_minor),
         }
     }
 
     fn run(self, script: &str) -> ShellCommand {
-        let script = format!("{SCRIPTS}/{script}");
+        let script = format!("{SCRIPTS_DIR}/{script}");
         if self.waits_for_ours {
             ShellCommand::new("bash <(sed")
-                .arg(format!("s/{OUR_CONTAINER}//"))
+                .arg(format!("s/{BACKUP_SERVER_CONTAINER}//"))
                 .arg(script)
                 .suffix(")")
         } else {
@@ -59,7 +59,7 @@ impl Scripts {
 
 /// The data that the restored cluster starts from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Source<'a> {
+pub enum OpenShiftRestoreSource<'a> {
     /// A backup directory.
     Backup(&'a str),
     /// The member's data directory on the node (4.18 and later).
@@ -68,7 +68,11 @@ pub enum Source<'a> {
 
 /// Returns the steps up to a stable cluster. `is_single` means a single control-plane node.
 #[must_use]
-pub fn restore(scripts: Scripts, source: Source<'_>, is_single: bool) -> Vec<Instruction> {
+pub fn restore(
+    scripts: OpenShiftScripts,
+    source: OpenShiftRestoreSource<'_>,
+    is_single: bool,
+) -> Vec<Instruction> {
     let mut steps = Vec::new();
     if !is_single {
         steps.push(Instruction::new(
@@ -85,7 +89,7 @@ pub fn restore(scripts: Scripts, source: Source<'_>, is_single: bool) -> Vec<Ins
         ""
     };
     let (place, command) = match source {
-        Source::Backup(directory) => (
+        OpenShiftRestoreSource::Backup(directory) => (
             "As root on the node that has the backup you chose, run the restore script",
             if scripts.stops_and_keeps {
                 ShellCommand::fragment()
@@ -96,7 +100,7 @@ pub fn restore(scripts: Scripts, source: Source<'_>, is_single: bool) -> Vec<Ins
             .append(scripts.run("cluster-restore.sh"))
             .arg(directory),
         ),
-        Source::Disk => (
+        OpenShiftRestoreSource::Disk => (
             "As root on the node with the most recent data on disk, run the restore script",
             scripts.run("quorum-restore.sh"),
         ),
@@ -131,7 +135,7 @@ pub fn restore(scripts: Scripts, source: Source<'_>, is_single: bool) -> Vec<Ins
     steps
 }
 
-fn stop_others(scripts: Scripts) -> Instruction {
+fn stop_others(scripts: OpenShiftScripts) -> Instruction {
     let place = "As root, stop etcd on every control-plane node except the one where you will \
      run the restore:";
     if scripts.stops_and_keeps {
@@ -148,7 +152,7 @@ fn stop_others(scripts: Scripts) -> Instruction {
 }
 
 /// Returns the steps that make the etcd operator redeploy the other members.
-fn roll_out(scripts: Scripts, is_single: bool) -> Vec<Instruction> {
+fn roll_out(scripts: OpenShiftScripts, is_single: bool) -> Vec<Instruction> {
     let patch = |operator: &str| {
         ShellCommand::new("oc patch")
             .arg(operator)
@@ -207,15 +211,15 @@ mod tests {
     const WAITS: &str = r#"ETCD_STATIC_POD_CONTAINERS=("etcd" "etcdctl" "etcd-metrics" "etcd-readyz" "etcd-rev" "etcd-backup-server")"#;
 
     fn text(steps: &[Instruction]) -> String {
-        super::super::numbered(steps).join("\n")
+        super::super::format_numbered(steps).join("\n")
     }
 
     /// Checked against the sources listed in the module documentation.
     #[test]
-    fn each_version_gets_the_scripts_that_it_has() {
-        let backup = Source::Backup("/backups/a");
-        let old = Scripts::of_node("", None);
-        assert_eq!(old, Scripts::of_version(30));
+    fn steps_use_only_available_scripts() {
+        let backup = OpenShiftRestoreSource::Backup("/backups/a");
+        let old = OpenShiftScripts::from_contents("", None);
+        assert_eq!(old, OpenShiftScripts::for_version(30));
         let old = text(&restore(old, backup, false));
         for expected in [
             "ETCD_ETCDCTL_RESTORE_ENABLE_BUMP=true /usr/local/bin/cluster-restore.sh /backups/a\n",
@@ -226,8 +230,8 @@ mod tests {
         }
         assert!(!old.contains("quorum-restore") && !old.contains("disable-etcd"));
 
-        let new = Scripts::of_node("", Some(""));
-        assert_eq!(new, Scripts::of_version(34));
+        let new = OpenShiftScripts::from_contents("", Some(""));
+        assert_eq!(new, OpenShiftScripts::for_version(34));
         let all = text(&restore(new, backup, false));
         let order = [
             "SSH session",
@@ -242,16 +246,18 @@ mod tests {
         let places = order.map(|part| all.find(part).unwrap_or_else(|| panic!("{part}: {all}")));
         assert!(places.is_sorted(), "{all}");
         assert!(!all.contains("ENABLE_BUMP") && !all.contains("kubeapiserver cluster"));
-        assert!(text(&restore(new, Source::Disk, false)).contains("/quorum-restore.sh"));
+        assert!(
+            text(&restore(new, OpenShiftRestoreSource::Disk, false)).contains("/quorum-restore.sh")
+        );
         // A single node has no quorum guard and no peers to stop.
         let single = text(&restore(new, backup, true));
         assert!(!single.contains("unsupportedConfigOverrides") && !single.contains("disable-etcd"));
     }
 
     #[test]
-    fn no_script_waits_for_our_own_backup_server() {
-        let scripts = Scripts::of_node(WAITS, Some(WAITS));
-        assert_eq!(scripts, Scripts::of_version(33));
+    fn scripts_are_patched_to_ignore_backup_server() {
+        let scripts = OpenShiftScripts::from_contents(WAITS, Some(WAITS));
+        assert_eq!(scripts, OpenShiftScripts::for_version(33));
         let command = scripts.run("disable-etcd.sh").to_string();
         assert_eq!(
             command,

@@ -9,12 +9,12 @@
 //! - rancher/rke2: `bundle/bin/rke2-killall.sh` (commit 6ce1a80)
 
 use super::Instruction;
-use platform::rancher::Server;
+use platform::rancher::RancherServer;
 use text::shell::ShellCommand;
 
 /// The data that the restored cluster starts from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Source<'a> {
+pub enum RancherRestoreSource<'a> {
     /// The path or name of a backup.
     Backup(&'a str),
     /// The server's own data directory.
@@ -24,12 +24,17 @@ pub enum Source<'a> {
 /// Returns the steps for restoring one server and rejoining the rest. `first` and `others` describe
 /// those servers to the user.
 #[must_use]
-pub fn restore(server: &Server, source: Source<'_>, first: &str, others: &str) -> Vec<Instruction> {
+pub fn restore(
+    server: &RancherServer,
+    source: RancherRestoreSource<'_>,
+    first: &str,
+    others: &str,
+) -> Vec<Instruction> {
     let unit = server.unit;
     let mut steps = vec![stop(server)];
-    let mut command = server.reset();
+    let mut command = server.reset_command();
     let mut place = format!("On {first}");
-    if let Source::Backup(backup) = source {
+    if let RancherRestoreSource::Backup(backup) = source {
         steps.push(Instruction {
             text: format!(
                 "On {first}, convert the backup to a snapshot file. The command also bumps \
@@ -49,7 +54,7 @@ pub fn restore(server: &Server, source: Source<'_>, first: &str, others: &str) -
         command += " --cluster-reset-restore-path=\"${raised:?}\" --etcd-s3=false";
     }
     steps.push(Instruction {
-        text: format!("{place}, reset the cluster{}", before_reset(server)),
+        text: format!("{place}, reset the cluster{}", reset_prerequisites(server)),
         commands: vec![command],
     });
     let put_back = if server.joins_by.is_empty() {
@@ -73,7 +78,7 @@ pub fn restore(server: &Server, source: Source<'_>, first: &str, others: &str) -
 /// Returns the steps for rejoining a failed server to a healthy cluster. `server` must hold the
 /// address of a healthy server.
 #[must_use]
-pub fn replace(server: &Server) -> Vec<Instruction> {
+pub fn replace_member(server: &RancherServer) -> Vec<Instruction> {
     let (kubectl, ends) = match server.name {
         "rke2" => (
             "/var/lib/rancher/rke2/bin/kubectl --kubeconfig /etc/rancher/rke2/rke2.yaml",
@@ -98,14 +103,14 @@ pub fn replace(server: &Server) -> Vec<Instruction> {
     ]
 }
 
-fn stop(server: &Server) -> Instruction {
+fn stop(server: &RancherServer) -> Instruction {
     let stop = ShellCommand::new("systemctl stop")
         .arg(server.unit)
         .to_string();
     if server.name != "rke2" {
         return Instruction::new("On every server, stop the service:", &[&stop]);
     }
-    let data_dir = (!server.has_usual_data_dir()).then_some(&server.data_dir);
+    let data_dir = (!server.has_default_data_dir()).then_some(&server.data_dir);
     let kill_all = ShellCommand::fragment()
         .options("RKE2_DATA_DIR=", data_dir)
         .literal("rke2-killall.sh");
@@ -117,7 +122,7 @@ fn stop(server: &Server) -> Instruction {
 }
 
 /// Describes the prerequisites of the reset, which refuses to run while `server` is configured.
-fn before_reset(server: &Server) -> String {
+fn reset_prerequisites(server: &RancherServer) -> String {
     let mut text = match server.joins_by.as_slice() {
         [] => String::new(),
         places => format!(
@@ -138,8 +143,8 @@ fn before_reset(server: &Server) -> String {
 /// Returns the step that rejoins a server with an empty database. Without `server` and a token in
 /// its configuration (the first server has neither), it would start its own empty cluster.
 #[must_use]
-pub fn rejoin(server: &Server, others: &str) -> Instruction {
-    let Server {
+pub fn rejoin(server: &RancherServer, others: &str) -> Instruction {
+    let RancherServer {
         name,
         unit,
         data_dir,
@@ -186,12 +191,12 @@ mod tests {
 
     /// Checked against the sources listed in the module documentation.
     #[test]
-    fn no_server_of_rke2_begins_a_second_cluster() {
+    fn rke2_steps_never_start_a_second_cluster() {
         let address = Some("10.0.0.1".to_string());
-        let mut server = Server::by_default(Platform::Rke2, address).unwrap();
+        let mut server = RancherServer::with_defaults(Platform::Rke2, address).unwrap();
         let steps = restore(
             &server,
-            Source::Backup("/backups/a"),
+            RancherRestoreSource::Backup("/backups/a"),
             "node1",
             "node2, node3",
         );
@@ -211,7 +216,7 @@ mod tests {
         assert!(steps[0].text.contains("kills etcd and every other pod"));
         // The script looks for the pods in the data directory.
         server.data_dir = "/data/rke2".into();
-        let steps = restore(&server, Source::Disk, "node1", "the others");
+        let steps = restore(&server, RancherRestoreSource::Disk, "node1", "the others");
         assert_eq!(
             commands(&steps)[1],
             "RKE2_DATA_DIR=/data/rke2 rke2-killall.sh"
@@ -220,20 +225,20 @@ mod tests {
     }
 
     #[test]
-    fn the_only_server_of_a_cluster_is_not_told_to_rejoin() {
-        let server = Server::by_default(Platform::K3s, None).unwrap();
-        let steps = restore(&server, Source::Backup("latest"), "node1", "");
+    fn single_server_has_no_rejoin_step() {
+        let server = RancherServer::with_defaults(Platform::K3s, None).unwrap();
+        let steps = restore(&server, RancherRestoreSource::Backup("latest"), "node1", "");
         assert_eq!(commands(&steps).last().unwrap(), &"systemctl start k3s");
     }
 
     #[test]
-    fn a_server_that_joins_another_one_is_reset_without_that() {
-        let mut server = Server::by_default(Platform::K3s, None).unwrap();
+    fn reset_drops_join_settings() {
+        let mut server = RancherServer::with_defaults(Platform::K3s, None).unwrap();
         server.command =
             "/usr/local/bin/k3s server --server https://a:6443 --flannel-backend=none".into();
         server.has_join_variable = true;
         server.joins_by = vec!["/etc/rancher/k3s/config.yaml".into()];
-        let steps = restore(&server, Source::Disk, "node1", "the others");
+        let steps = restore(&server, RancherRestoreSource::Disk, "node1", "the others");
         assert_eq!(
             steps[1].commands,
             ["unset K3S_URL; /usr/local/bin/k3s server --flannel-backend=none --cluster-reset"]

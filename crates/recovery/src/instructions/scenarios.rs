@@ -2,17 +2,17 @@
 
 use super::{Instruction, kops, kubeadm, openshift, rancher};
 use crate::instructions::cluster_restore;
-use platform::rancher::Server;
-use platform::{Platform, RestoredBy};
+use platform::rancher::RancherServer;
+use platform::{Platform, RestoreMethod};
 use text::shell::ShellCommand;
 
 /// A placeholder for the backup that the user chooses.
-const CHOSEN: &str = "BACKUP-NAME";
-const CHOSEN_PATH: &str = "/var/lib/etcd-auto-backup/BACKUP-NAME";
+const BACKUP_PLACEHOLDER: &str = "BACKUP-NAME";
+const BACKUP_PATH_PLACEHOLDER: &str = "/var/lib/etcd-auto-backup/BACKUP-NAME";
 
 /// A control-plane node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Node {
+pub struct ScenarioNode {
     pub name: String,
     /// The address at which other nodes reach this one, if known.
     pub address: Option<String>,
@@ -20,25 +20,29 @@ pub struct Node {
 
 /// A failure scenario and its recovery steps.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Case {
+pub struct FailureScenario {
     pub title: &'static str,
     pub steps: Vec<Instruction>,
 }
 
 /// Returns the scenarios for a cluster, or none if `nodes` is empty.
 #[must_use]
-pub fn cases(platform: Platform, kubernetes_minor: u32, nodes: &[Node]) -> Vec<Case> {
+pub fn failure_scenarios(
+    platform: Platform,
+    kubernetes_minor: u32,
+    nodes: &[ScenarioNode],
+) -> Vec<FailureScenario> {
     let Some((first, others)) = nodes.split_first() else {
         return Vec::new();
     };
     let all_others: Vec<_> = others.iter().map(|node| node.name.as_str()).collect();
-    let names = Names {
+    let names = NodeNames {
         first: &first.name,
         address: first.address.clone(),
         others: all_others,
     };
     // The most common scenario. A full restore would needlessly discard all later changes.
-    let deleted = Case {
+    let deleted = FailureScenario {
         title: "Objects were deleted or changed by mistake (the API server is up)",
         steps: vec![Instruction::new(
             "Restore only the affected objects, not the whole cluster. Run the kubectl \
@@ -47,22 +51,26 @@ pub fn cases(platform: Platform, kubernetes_minor: u32, nodes: &[Node]) -> Vec<C
             &["kubectl lifeboat restore namespace/NAME"],
         )],
     };
-    let others = match platform.restored_by() {
-        Some(RestoredBy::Parts | RestoredBy::OneService) | None => of_ours(platform, &names),
-        Some(RestoredBy::ItsTools) => of_its_tools(platform, kubernetes_minor, &names),
+    let others = match platform.restore_method() {
+        Some(RestoreMethod::Parts | RestoreMethod::OneService) | None => {
+            cluster_restore_scenarios(platform, &names)
+        }
+        Some(RestoreMethod::ItsTools) => {
+            platform_tool_scenarios(platform, kubernetes_minor, &names)
+        }
     };
     [vec![deleted], others].concat()
 }
 
-struct Names<'a> {
+struct NodeNames<'a> {
     first: &'a str,
     address: Option<String>,
     others: Vec<&'a str>,
 }
 
-impl Names<'_> {
+impl NodeNames<'_> {
     /// Returns the failed node and the healthy node to use in examples.
-    fn lost(&self) -> (&str, &str) {
+    fn failed_and_healthy(&self) -> (&str, &str) {
         match self.others.last() {
             Some(last) => (last, self.first),
             None => (self.first, "HEALTHY-NODE"),
@@ -74,7 +82,7 @@ impl Names<'_> {
     }
 }
 
-fn of_ours(platform: Platform, names: &Names<'_>) -> Vec<Case> {
+fn cluster_restore_scenarios(platform: Platform, names: &NodeNames<'_>) -> Vec<FailureScenario> {
     const QUORUM_LOST: &str = "Quorum is lost (the API server is down)";
     let (first, others) = (names.first, names.others());
     let is_single = names.others.is_empty();
@@ -82,24 +90,24 @@ fn of_ours(platform: Platform, names: &Names<'_>) -> Vec<Case> {
     let without = match platform {
         _ if is_single => Vec::new(),
         Platform::Kubeadm => names.others.clone(),
-        _ => vec![cluster_restore::GONE_MEMBERS],
+        _ => vec![cluster_restore::GONE_MEMBERS_PLACEHOLDER],
     };
     let restore = |text: String, source| Instruction {
         text,
-        commands: vec![cluster_restore::restore(source, &without)],
+        commands: vec![cluster_restore::restore_command(source, &without)],
     };
     let go_on = format!(
         "Continue with the \u{201c}inspect the cluster\u{201d} step under \
          \u{201c}{QUORUM_LOST}\u{201d}."
     );
-    let (lost, working) = names.lost();
+    let (lost, working) = names.failed_and_healthy();
     let mut cases = Vec::new();
     if !is_single {
-        cases.push(Case {
+        cases.push(FailureScenario {
             title: "etcd has failed on one node (the others are healthy)",
             steps: vec![Instruction {
                 text: format!("On the failed node (for example, {lost}), rejoin the cluster:"),
-                commands: vec![cluster_restore::join()],
+                commands: vec![cluster_restore::join_command()],
             }],
         });
     }
@@ -114,17 +122,17 @@ fn of_ours(platform: Platform, names: &Names<'_>) -> Vec<Case> {
             ),
             commands: Vec::new(),
         });
-        quorum_lost.push(cluster_restore::stop(format!(
+        quorum_lost.push(cluster_restore::fence_step(format!(
             "Fence every other node that is still running ({others}):"
         )));
     }
     quorum_lost.push(restore(format!("Restore on {first}:"), "--newest"));
-    quorum_lost.extend(cluster_restore::after_restore(
+    quorum_lost.extend(cluster_restore::post_restore_steps(
         platform,
         first,
         &names.others,
     ));
-    cases.push(Case {
+    cases.push(FailureScenario {
         title: QUORUM_LOST,
         steps: quorum_lost,
     });
@@ -139,7 +147,7 @@ fn of_ours(platform: Platform, names: &Names<'_>) -> Vec<Case> {
              same way as the originals."
         }
     };
-    cases.push(Case {
+    cases.push(FailureScenario {
         title: "All control-plane nodes are lost and only a backup remains",
         steps: vec![
             Instruction {
@@ -167,7 +175,7 @@ fn of_ours(platform: Platform, names: &Names<'_>) -> Vec<Case> {
         ],
     });
     // A restore reverts everything, so back up the current state first.
-    cases.push(Case {
+    cases.push(FailureScenario {
         title: "The whole cluster must be rolled back to an earlier state (the API server is up)",
         steps: vec![
             Instruction {
@@ -178,29 +186,33 @@ fn of_ours(platform: Platform, names: &Names<'_>) -> Vec<Case> {
                 ),
                 commands: vec!["etcd-lifeboat backup".into(), "etcd-lifeboat list".into()],
             },
-            cluster_restore::stop(if is_single {
+            cluster_restore::fence_step(if is_single {
                 format!("Fence {first}:")
             } else {
                 format!("Fence each node, starting with {others} and finishing with {first}:")
             }),
-            restore(format!("Restore on {first}:"), CHOSEN),
+            restore(format!("Restore on {first}:"), BACKUP_PLACEHOLDER),
             Instruction::new(&go_on, &[]),
         ],
     });
     if platform == Platform::Kubeadm && !is_single {
-        cases.push(Case {
+        cases.push(FailureScenario {
             title: "A destroyed node must be replaced with a new machine (the others are healthy)",
-            steps: kubeadm::replace(lost, working),
+            steps: kubeadm::replace_node(lost, working),
         });
     }
     cases
 }
 
-fn of_its_tools(platform: Platform, kubernetes_minor: u32, names: &Names<'_>) -> Vec<Case> {
+fn platform_tool_scenarios(
+    platform: Platform,
+    kubernetes_minor: u32,
+    names: &NodeNames<'_>,
+) -> Vec<FailureScenario> {
     let others = names.others();
-    let (lost, working) = names.lost();
+    let (lost, working) = names.failed_and_healthy();
     let mut cases = Vec::new();
-    let server = Server::by_default(platform, names.address.clone());
+    let server = RancherServer::with_defaults(platform, names.address.clone());
     let restore = match (&server, platform) {
         (Some(server), _) => {
             if !names.others.is_empty() {
@@ -219,17 +231,17 @@ fn of_its_tools(platform: Platform, kubernetes_minor: u32, names: &Names<'_>) ->
                         .into(),
                     commands: vec![ShellCommand::new("cat").arg(token).into()],
                 });
-                cases.push(Case {
+                cases.push(FailureScenario {
                     title: "etcd has failed on one server (the others are healthy)",
                     steps,
                 });
             }
-            let source = rancher::Source::Backup(CHOSEN);
+            let source = rancher::RancherRestoreSource::Backup(BACKUP_PLACEHOLDER);
             rancher::restore(server, source, names.first, &others)
         }
         (None, Platform::OpenShift) => {
-            let scripts = openshift::Scripts::of_version(kubernetes_minor);
-            let source = openshift::Source::Backup(CHOSEN_PATH);
+            let scripts = openshift::OpenShiftScripts::for_version(kubernetes_minor);
+            let source = openshift::OpenShiftRestoreSource::Backup(BACKUP_PATH_PLACEHOLDER);
             openshift::restore(scripts, source, names.others.is_empty())
         }
         (None, Platform::Kops) => kops::restore(&[]),
@@ -247,7 +259,7 @@ fn of_its_tools(platform: Platform, kubernetes_minor: u32, names: &Names<'_>) ->
         &[cluster_restore::COMMAND],
     )];
     steps.extend(restore);
-    cases.push(Case {
+    cases.push(FailureScenario {
         title: "Quorum is lost, all data is lost, or the cluster must be rolled back",
         steps,
     });
@@ -258,8 +270,8 @@ fn of_its_tools(platform: Platform, kubernetes_minor: u32, names: &Names<'_>) ->
 mod tests {
     use super::*;
 
-    fn nodes(count: usize) -> Vec<Node> {
-        let node = |number| Node {
+    fn nodes(count: usize) -> Vec<ScenarioNode> {
+        let node = |number| ScenarioNode {
             name: format!("node{number}"),
             address: Some(format!("10.0.0.{number}")),
         };
@@ -267,7 +279,7 @@ mod tests {
     }
 
     fn commands(platform: Platform, count: usize) -> String {
-        let cases = cases(platform, 34, &nodes(count));
+        let cases = failure_scenarios(platform, 34, &nodes(count));
         let steps = cases.iter().flat_map(|case| &case.steps);
         let commands: Vec<_> = steps.flat_map(|step| step.commands.clone()).collect();
         commands.join("\n")
@@ -275,14 +287,14 @@ mod tests {
 
     /// A member with quorum is never replaced, so every node must be fenced first.
     #[test]
-    fn wrong_data_is_replaced_after_all_control_planes_were_stopped() {
+    fn full_rollback_fences_all_nodes_first() {
         for count in [1, 3] {
-            let cases = cases(Platform::Kubeadm, 34, &nodes(count));
+            let cases = failure_scenarios(Platform::Kubeadm, 34, &nodes(count));
             let wrong = cases
                 .iter()
                 .find(|case| case.title.contains("whole cluster must be rolled back"));
             let steps = &wrong.unwrap().steps;
-            assert_eq!(steps[1].commands, [cluster_restore::stand_down()]);
+            assert_eq!(steps[1].commands, [cluster_restore::fence_command()]);
             assert!(
                 steps[1].text.ends_with("and finishing with node1:")
                     || steps[1].text == "Fence node1:"
@@ -291,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn the_commands_have_the_names_of_the_nodes() {
+    fn commands_use_node_names() {
         let kubeadm = commands(Platform::Kubeadm, 3);
         for expected in [
             "cluster-restore --newest --without node2,node3\n",
@@ -304,7 +316,7 @@ mod tests {
         // Kubespray does not name members after their nodes.
         let kubespray = commands(Platform::Kubespray, 3);
         assert!(
-            kubespray.contains(cluster_restore::GONE_MEMBERS),
+            kubespray.contains(cluster_restore::GONE_MEMBERS_PLACEHOLDER),
             "{kubespray}"
         );
         let alone = commands(Platform::Kubeadm, 1);
@@ -312,6 +324,6 @@ mod tests {
             !alone.contains("--without") && !alone.contains("--join"),
             "{alone}"
         );
-        assert_eq!(cases(Platform::Kubeadm, 34, &[]), []);
+        assert_eq!(failure_scenarios(Platform::Kubeadm, 34, &[]), []);
     }
 }

@@ -10,7 +10,7 @@
 pub mod rollback_action;
 
 use jiff::Timestamp;
-use platform::control_plane::{Component, Part, StartedBy};
+use platform::control_plane::{Component, ComponentInstance, ComponentLauncher};
 use restore::options::ranking::{RecoveryOption, RecoverySource};
 use serde::{Deserialize, Serialize};
 
@@ -19,12 +19,12 @@ pub const VERSION: u32 = 1;
 
 /// The name prefix of everything that an operation creates. etcd only warns about unknown entries
 /// in its data directory.
-pub const OWN_PREFIX: &str = "lifeboat-";
+pub const WORK_DIR_PREFIX: &str = "lifeboat-";
 
 /// A journaled change to a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Operation {
+pub enum NodeOperation {
     /// Starts a new cluster from a backup.
     Restore,
     /// Starts a new cluster from this member's own data.
@@ -37,7 +37,7 @@ pub enum Operation {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Step {
+pub enum OperationStep {
     /// Builds and verifies the new member before anything is stopped.
     Build,
     /// Stops the control plane.
@@ -61,77 +61,83 @@ pub enum Step {
     Done,
 }
 
-impl Step {
+impl OperationStep {
     /// Returns the phrase that follows "the next step is" in messages.
     #[must_use]
-    pub fn name(self) -> &'static str {
+    pub fn description(self) -> &'static str {
         match self {
-            Step::Build => "to build and verify the new data directory",
-            Step::Stop => "to stop this node's control plane",
-            Step::MoveAside => "to move the previous data directory aside",
-            Step::Compare => "to compare this node's previous data with the backup",
-            Step::Rebuild => "to build the new data directory from this node's previous data",
-            Step::Place => "to move the new data directory into place",
-            Step::AddMember => "to add this member to the cluster",
-            Step::StartEtcd => "to start etcd",
-            Step::Promote => "to promote the learner to a voting member",
-            Step::StartApiServer => "to start the API server",
-            Step::Continue => "to start the controller manager and scheduler",
-            Step::Done => "nothing",
+            OperationStep::Build => "to build and verify the new data directory",
+            OperationStep::Stop => "to stop this node's control plane",
+            OperationStep::MoveAside => "to move the previous data directory aside",
+            OperationStep::Compare => "to compare this node's previous data with the backup",
+            OperationStep::Rebuild => {
+                "to build the new data directory from this node's previous data"
+            }
+            OperationStep::Place => "to move the new data directory into place",
+            OperationStep::AddMember => "to add this member to the cluster",
+            OperationStep::StartEtcd => "to start etcd",
+            OperationStep::Promote => "to promote the learner to a voting member",
+            OperationStep::StartApiServer => "to start the API server",
+            OperationStep::Continue => "to start the controller manager and scheduler",
+            OperationStep::Done => "nothing",
         }
     }
 }
 
-impl Operation {
+impl NodeOperation {
     #[must_use]
-    pub fn steps(self) -> &'static [Step] {
+    pub fn steps(self) -> &'static [OperationStep] {
         match self {
-            Operation::Restore => &[
-                Step::Build,
-                Step::Stop,
-                Step::MoveAside,
-                Step::Compare,
-                Step::Place,
-                Step::StartEtcd,
-                Step::StartApiServer,
-                Step::Continue,
-                Step::Done,
+            NodeOperation::Restore => &[
+                OperationStep::Build,
+                OperationStep::Stop,
+                OperationStep::MoveAside,
+                OperationStep::Compare,
+                OperationStep::Place,
+                OperationStep::StartEtcd,
+                OperationStep::StartApiServer,
+                OperationStep::Continue,
+                OperationStep::Done,
             ],
-            Operation::RestoreFromDisk => &[
-                Step::Stop,
-                Step::MoveAside,
-                Step::Rebuild,
-                Step::Place,
-                Step::StartEtcd,
-                Step::StartApiServer,
-                Step::Continue,
-                Step::Done,
+            NodeOperation::RestoreFromDisk => &[
+                OperationStep::Stop,
+                OperationStep::MoveAside,
+                OperationStep::Rebuild,
+                OperationStep::Place,
+                OperationStep::StartEtcd,
+                OperationStep::StartApiServer,
+                OperationStep::Continue,
+                OperationStep::Done,
             ],
-            Operation::StandDown => &[Step::Stop, Step::MoveAside, Step::Done],
-            Operation::Join => &[
-                Step::Stop,
-                Step::MoveAside,
-                Step::AddMember,
-                Step::StartEtcd,
-                Step::Promote,
-                Step::StartApiServer,
-                Step::Continue,
-                Step::Done,
+            NodeOperation::StandDown => &[
+                OperationStep::Stop,
+                OperationStep::MoveAside,
+                OperationStep::Done,
+            ],
+            NodeOperation::Join => &[
+                OperationStep::Stop,
+                OperationStep::MoveAside,
+                OperationStep::AddMember,
+                OperationStep::StartEtcd,
+                OperationStep::Promote,
+                OperationStep::StartApiServer,
+                OperationStep::Continue,
+                OperationStep::Done,
             ],
         }
     }
 
-    fn first_step(self) -> Step {
-        self.steps().first().copied().unwrap_or(Step::Done)
+    fn first_step(self) -> OperationStep {
+        self.steps().first().copied().unwrap_or(OperationStep::Done)
     }
 
     /// Returns the name used in messages.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
-            Operation::Restore | Operation::RestoreFromDisk => "restore",
-            Operation::StandDown => "stand-down",
-            Operation::Join => "join",
+            NodeOperation::Restore | NodeOperation::RestoreFromDisk => "restore",
+            NodeOperation::StandDown => "stand-down",
+            NodeOperation::Join => "join",
         }
     }
 }
@@ -142,11 +148,11 @@ pub struct Journal {
     pub version: u32,
     /// A random ID, used in the names of the directories that are moved aside.
     pub id: String,
-    pub operation: Operation,
+    pub operation: NodeOperation,
     /// The next step, which may already have started.
-    pub next: Step,
+    pub next: OperationStep,
     pub started_at: Timestamp,
-    pub stopped: Vec<Stopped>,
+    pub stopped: Vec<StoppedComponent>,
     /// The node was fenced beforehand, so a rollback fences it again, and the controller manager
     /// and scheduler wait for the user. For a fence operation: a rollback started it.
     #[serde(default)]
@@ -168,7 +174,7 @@ pub struct Journal {
     pub backup: Option<String>,
     /// The point in time to roll forward to with the change log. `None` restores the backup as is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub later: Option<LaterMoment>,
+    pub later: Option<RollForwardTarget>,
     /// The last revision that the plan promised to restore from a member's files.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery_point: Option<i64>,
@@ -186,7 +192,7 @@ pub struct Journal {
     pub without: Vec<String>,
     /// `None` if the restored cluster starts with this member alone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub together: Option<Together>,
+    pub together: Option<MultiMemberRestore>,
     /// The revision at which the restored cluster starts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<i64>,
@@ -214,7 +220,7 @@ pub struct Journal {
 
 /// A point in time after the backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LaterMoment {
+pub struct RollForwardTarget {
     /// The cluster's incarnation number in the change log.
     pub life: u64,
     /// The last revision that is restored.
@@ -223,7 +229,7 @@ pub struct LaterMoment {
 
 /// Settings for restoring several members together. They must be identical on every node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Together {
+pub struct MultiMemberRestore {
     /// All members, as comma-separated `NAME=URL` pairs.
     pub members: String,
     pub restore_id: String,
@@ -233,18 +239,18 @@ pub struct Together {
 
 /// A control-plane component that the operation stops.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Stopped {
+pub struct StoppedComponent {
     pub component: Component,
     #[serde(flatten)]
-    pub started_by: StartedBy,
+    pub started_by: ComponentLauncher,
     /// The command line, which identifies the component's process.
     pub command: Vec<String>,
 }
 
-impl Stopped {
+impl StoppedComponent {
     #[must_use]
-    pub fn of(part: &Part) -> Self {
-        Stopped {
+    pub fn new(part: &ComponentInstance) -> Self {
+        StoppedComponent {
             component: part.component,
             started_by: part.started_by.clone(),
             command: part.command.clone(),
@@ -274,8 +280,8 @@ impl Journal {
     /// operation, whose ID is reused because it names the data that was moved aside.
     #[must_use]
     pub fn begin(
-        operation: Operation,
-        parts: &[Part],
+        operation: NodeOperation,
+        parts: &[ComponentInstance],
         before: Option<&Journal>,
         new_id: &str,
         now: Timestamp,
@@ -286,7 +292,7 @@ impl Journal {
             operation,
             next: operation.first_step(),
             started_at: now,
-            stopped: parts.iter().map(Stopped::of).collect(),
+            stopped: parts.iter().map(StoppedComponent::new).collect(),
             was_stood_down: before.is_some(),
             is_undone: false,
             has_abandoned_member: false,
@@ -311,8 +317,8 @@ impl Journal {
     }
 
     /// Turns a restore that has not started into one from the member's own files.
-    pub fn restore_member(&mut self, option: &RecoveryOption) {
-        self.operation = Operation::RestoreFromDisk;
+    pub fn switch_to_disk_restore(&mut self, option: &RecoveryOption) {
+        self.operation = NodeOperation::RestoreFromDisk;
         self.next = self.operation.first_step();
         self.recovery_point = option.revision;
         self.database_only = option.source == RecoverySource::Database;
@@ -344,15 +350,15 @@ impl Journal {
             ("waiting", &journal.waiting),
         ] {
             let Some(own) = own else { continue };
-            let id = own.strip_prefix(OWN_PREFIX).unwrap_or_default();
+            let id = own.strip_prefix(WORK_DIR_PREFIX).unwrap_or_default();
             if id.is_empty() || !id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
                 return wrong(what, own);
             }
         }
         for stopped in &journal.stopped {
             let (what, name) = match &stopped.started_by {
-                StartedBy::Manifest(file) => ("file", file),
-                StartedBy::Unit(unit) => ("unit", unit),
+                ComponentLauncher::Manifest(file) => ("file", file),
+                ComponentLauncher::Unit(unit) => ("unit", unit),
             };
             if name.is_empty() || name.contains('/') || name.starts_with(['.', '-']) {
                 return wrong(what, name);
@@ -368,7 +374,7 @@ impl Journal {
     /// Returns whether a member with this name and one of these peer URLs is restored together with
     /// this one.
     #[must_use]
-    pub fn begins_with(&self, name: &str, peer_urls: &[String]) -> bool {
+    pub fn is_restored_with(&self, name: &str, peer_urls: &[String]) -> bool {
         self.together.as_ref().is_some_and(|together| {
             let mut members = together.members.split(',');
             members.any(|member| {
@@ -381,40 +387,44 @@ impl Journal {
     }
 
     #[must_use]
-    pub fn after_next(&self) -> Step {
+    pub fn following_step(&self) -> OperationStep {
         let mut steps = self.operation.steps().iter();
         let next = steps.by_ref().any(|step| *step == self.next);
-        steps.next().filter(|_| next).copied().unwrap_or(Step::Done)
+        steps
+            .next()
+            .filter(|_| next)
+            .copied()
+            .unwrap_or(OperationStep::Done)
     }
 
     /// Returns the name of this operation's working directory inside the data directory.
     #[must_use]
-    pub fn own_dir(&self) -> String {
-        format!("{OWN_PREFIX}{}", self.id.get(..8).unwrap_or(&self.id))
+    pub fn work_dir_name(&self) -> String {
+        format!("{WORK_DIR_PREFIX}{}", self.id.get(..8).unwrap_or(&self.id))
     }
 
     /// Returns whether this is an unfinished fence operation that a rollback started.
     #[must_use]
-    pub fn leads_back(&self) -> bool {
-        self.operation == Operation::StandDown
-            && self.next != Step::Done
+    pub fn is_unfinished_rollback_fence(&self) -> bool {
+        self.operation == NodeOperation::StandDown
+            && self.next != OperationStep::Done
             // Version 0.1.0 sets only `has_abandoned_member`.
             && (self.was_stood_down || self.has_abandoned_member)
     }
 
     /// Returns the journal of the fence operation that rolls this operation back.
     #[must_use]
-    pub fn stood_down(&self) -> Journal {
+    pub fn to_rollback_fence(&self) -> Journal {
         Journal {
-            operation: Operation::StandDown,
-            next: Step::Stop,
+            operation: NodeOperation::StandDown,
+            next: OperationStep::Stop,
             was_stood_down: true,
             is_undone: false,
             // During a rollback, the data directory holds the old member.
-            has_abandoned_member: self.next >= Step::StartEtcd && !self.is_undone,
+            has_abandoned_member: self.next >= OperationStep::StartEtcd && !self.is_undone,
             // The joined cluster may be a restored one, and may be unreachable later.
             began_new_cluster: self.began_new_cluster
-                || self.operation == Operation::Join && self.next >= Step::AddMember,
+                || self.operation == NodeOperation::Join && self.next >= OperationStep::AddMember,
             together: None,
             backup: None,
             later: None,
@@ -438,72 +448,72 @@ impl Journal {
 mod tests {
     use super::*;
 
-    fn journal(operation: Operation, next: Step) -> Journal {
+    fn journal(operation: NodeOperation, next: OperationStep) -> Journal {
         let id = "0123456789abcdef";
         let begun = Journal::begin(operation, &[], None, id, Timestamp::UNIX_EPOCH);
         Journal { next, ..begun }
     }
 
     #[test]
-    fn a_member_begins_together_with_those_that_have_the_same_name_and_address() {
+    fn co_restored_members_match_by_name_and_url() {
         let journal = Journal {
-            together: Some(Together {
+            together: Some(MultiMemberRestore {
                 members: "a=https://10.0.0.1:2380, b=https://10.0.0.2:2380".into(),
                 restore_id: String::new(),
                 revision: None,
             }),
-            ..journal(Operation::Restore, Step::Build)
+            ..journal(NodeOperation::Restore, OperationStep::Build)
         };
         let urls = |url: &str| vec![url.to_string()];
-        assert!(journal.begins_with("b", &urls("https://10.0.0.2:2380")));
+        assert!(journal.is_restored_with("b", &urls("https://10.0.0.2:2380")));
         // A new machine with the name of one that may still be running elsewhere.
-        assert!(!journal.begins_with("b", &urls("https://10.0.0.9:2380")));
-        assert!(!journal.begins_with("c", &urls("https://10.0.0.2:2380")));
+        assert!(!journal.is_restored_with("b", &urls("https://10.0.0.9:2380")));
+        assert!(!journal.is_restored_with("c", &urls("https://10.0.0.2:2380")));
     }
 
     #[test]
-    fn a_restore_that_waits_for_a_person_does_so_again_after_others_failed() {
+    fn paused_restore_survives_failed_operations() {
         let waiting = Some("lifeboat-01234567".to_string());
         // The format that released versions write.
         let down = Journal {
             from_earlier: waiting.clone(),
             earlier_waits: true,
-            ..journal(Operation::StandDown, Step::Done)
+            ..journal(NodeOperation::StandDown, OperationStep::Done)
         };
         let json = serde_json::to_string(&down).unwrap();
         let down = Journal::from_json(json.as_bytes()).unwrap();
         for operation in [
-            Operation::Restore,
-            Operation::RestoreFromDisk,
-            Operation::Join,
+            NodeOperation::Restore,
+            NodeOperation::RestoreFromDisk,
+            NodeOperation::Join,
         ] {
             let id = "0123456789abcdef";
             let begun = Journal::begin(operation, &[], Some(&down), id, Timestamp::UNIX_EPOCH);
             assert_eq!(begun.from_earlier, None, "the data is not from there");
-            let again = begun.stood_down();
+            let again = begun.to_rollback_fence();
             assert_eq!(again.waiting, waiting, "{operation:?}");
             assert!(again.earlier_waits && again.from_earlier == waiting);
         }
     }
 
     #[test]
-    fn steps_follow_one_another_to_the_end() {
+    fn steps_advance_in_order() {
         for operation in [
-            Operation::Restore,
-            Operation::RestoreFromDisk,
-            Operation::StandDown,
-            Operation::Join,
+            NodeOperation::Restore,
+            NodeOperation::RestoreFromDisk,
+            NodeOperation::StandDown,
+            NodeOperation::Join,
         ] {
             let first = *operation.steps().first().unwrap();
             let mut journal = journal(operation, first);
             let mut seen = vec![journal.next];
-            while journal.next != Step::Done {
-                journal.next = journal.after_next();
+            while journal.next != OperationStep::Done {
+                journal.next = journal.following_step();
                 seen.push(journal.next);
                 assert!(seen.len() < 20);
             }
             assert_eq!(seen, operation.steps());
-            assert_eq!(journal.after_next(), Step::Done);
+            assert_eq!(journal.following_step(), OperationStep::Done);
             assert!(
                 operation.steps().is_sorted(),
                 "what was done before is less"
@@ -512,8 +522,8 @@ mod tests {
     }
 
     #[test]
-    fn a_journal_that_this_program_did_not_write_is_refused() {
-        let good = journal(Operation::Restore, Step::Place);
+    fn rejects_invalid_journals() {
+        let good = journal(NodeOperation::Restore, OperationStep::Place);
         let json = serde_json::to_string(&good).unwrap();
         assert_eq!(Journal::from_json(json.as_bytes()).unwrap(), good);
         for (from, to, problem) in [

@@ -4,12 +4,12 @@
 //! The old member restarts only if no member of a new cluster has been started on the node.
 //! Anything else risks split brain.
 
-use crate::journal::{Journal, Operation, Step};
+use crate::journal::{Journal, NodeOperation, OperationStep};
 use serde::{Serialize, Serializer};
 
 /// The action that a rollback takes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum WayBack {
+pub enum RollbackAction {
     /// Nothing has been stopped yet. Removes what was built.
     Forget,
     /// Moves everything back and restarts the old member.
@@ -24,7 +24,7 @@ pub enum WayBack {
 
 /// The on-disk state of a node that a rollback depends on.
 #[derive(Debug, Clone, Copy)]
-pub struct OnNode {
+pub struct RollbackNodeState {
     /// Whether the kubelet or systemd may start etcd.
     pub etcd_can_start: bool,
     /// Whether the old member's data exists, in place or moved aside. Without it, etcd would start
@@ -32,45 +32,50 @@ pub struct OnNode {
     pub has_old_member: bool,
 }
 
-impl WayBack {
+impl RollbackAction {
     #[must_use]
-    pub fn from(journal: &Journal, node: OnNode) -> Self {
+    pub fn for_journal(journal: &Journal, node: RollbackNodeState) -> Self {
         match journal.operation {
             // Finish what an earlier rollback started.
-            Operation::StandDown if journal.leads_back() => WayBack::StandDown,
-            Operation::StandDown if node.has_old_member && !journal.began_new_cluster => {
-                WayBack::OldMember
+            NodeOperation::StandDown if journal.is_unfinished_rollback_fence() => {
+                RollbackAction::StandDown
             }
-            Operation::StandDown if journal.is_undone => WayBack::StandDown,
-            Operation::StandDown => WayBack::Closed,
+            NodeOperation::StandDown if node.has_old_member && !journal.began_new_cluster => {
+                RollbackAction::OldMember
+            }
+            NodeOperation::StandDown if journal.is_undone => RollbackAction::StandDown,
+            NodeOperation::StandDown => RollbackAction::Closed,
             // The cluster may need a voting member for quorum.
-            Operation::Join if journal.next > Step::Promote => WayBack::Closed,
-            Operation::Join => WayBack::StandDown,
-            Operation::Restore | Operation::RestoreFromDisk => {
+            NodeOperation::Join if journal.next > OperationStep::Promote => RollbackAction::Closed,
+            NodeOperation::Join => RollbackAction::StandDown,
+            NodeOperation::Restore | NodeOperation::RestoreFromDisk => {
                 // During a rollback, the member that can start is the old one.
-                if !journal.is_undone && journal.next > Step::StartEtcd {
-                    WayBack::Closed
+                if !journal.is_undone && journal.next > OperationStep::StartEtcd {
+                    RollbackAction::Closed
                 } else if !journal.is_undone
-                    && journal.next == Step::StartEtcd
+                    && journal.next == OperationStep::StartEtcd
                     && node.etcd_can_start
                 {
-                    WayBack::GiveUp
+                    RollbackAction::GiveUp
                 } else if journal.was_stood_down {
-                    WayBack::StandDown
-                } else if journal.next == Step::Build {
-                    WayBack::Forget
+                    RollbackAction::StandDown
+                } else if journal.next == OperationStep::Build {
+                    RollbackAction::Forget
                 } else if node.has_old_member {
-                    WayBack::OldMember
+                    RollbackAction::OldMember
                 } else {
-                    WayBack::StandDown
+                    RollbackAction::StandDown
                 }
             }
         }
     }
 
     /// Serializes whether a rollback is possible, for the diagnosis JSON.
-    pub(crate) fn exists<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        (*self != WayBack::Closed).serialize(serializer)
+    pub(crate) fn serialize_is_possible<S: Serializer>(
+        &self,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        (*self != RollbackAction::Closed).serialize(serializer)
     }
 }
 
@@ -79,50 +84,69 @@ mod tests {
     use super::*;
     use jiff::Timestamp;
 
-    const ALL: [Operation; 4] = [
-        Operation::Restore,
-        Operation::RestoreFromDisk,
-        Operation::StandDown,
-        Operation::Join,
+    const ALL: [NodeOperation; 4] = [
+        NodeOperation::Restore,
+        NodeOperation::RestoreFromDisk,
+        NodeOperation::StandDown,
+        NodeOperation::Join,
     ];
 
-    fn journal(operation: Operation, next: Step) -> Journal {
+    fn journal(operation: NodeOperation, next: OperationStep) -> Journal {
         let id = "0123456789abcdef";
         let begun = Journal::begin(operation, &[], None, id, Timestamp::UNIX_EPOCH);
         Journal { next, ..begun }
     }
 
-    fn on_node(etcd_can_start: bool, has_old_member: bool) -> OnNode {
-        OnNode {
+    fn on_node(etcd_can_start: bool, has_old_member: bool) -> RollbackNodeState {
+        RollbackNodeState {
             etcd_can_start,
             has_old_member,
         }
     }
 
     #[test]
-    fn everything_is_moved_back_until_a_new_member_was_started() {
+    fn restore_is_reversible_until_new_member_starts() {
         let restore = |next, can_start| {
-            WayBack::from(&journal(Operation::Restore, next), on_node(can_start, true))
+            RollbackAction::for_journal(
+                &journal(NodeOperation::Restore, next),
+                on_node(can_start, true),
+            )
         };
-        assert_eq!(restore(Step::Build, true), WayBack::Forget);
-        assert_eq!(restore(Step::Place, false), WayBack::OldMember);
-        assert_eq!(restore(Step::StartEtcd, false), WayBack::OldMember);
-        assert_eq!(restore(Step::StartEtcd, true), WayBack::GiveUp);
-        assert_eq!(restore(Step::StartApiServer, true), WayBack::Closed);
+        assert_eq!(restore(OperationStep::Build, true), RollbackAction::Forget);
+        assert_eq!(
+            restore(OperationStep::Place, false),
+            RollbackAction::OldMember
+        );
+        assert_eq!(
+            restore(OperationStep::StartEtcd, false),
+            RollbackAction::OldMember
+        );
+        assert_eq!(
+            restore(OperationStep::StartEtcd, true),
+            RollbackAction::GiveUp
+        );
+        assert_eq!(
+            restore(OperationStep::StartApiServer, true),
+            RollbackAction::Closed
+        );
         let undone = Journal {
             is_undone: true,
-            ..journal(Operation::Restore, Step::StartEtcd)
+            ..journal(NodeOperation::Restore, OperationStep::StartEtcd)
         };
-        let way = WayBack::from(&undone, on_node(true, true));
-        assert_eq!(way, WayBack::OldMember, "what can start is the old one");
+        let way = RollbackAction::for_journal(&undone, on_node(true, true));
+        assert_eq!(
+            way,
+            RollbackAction::OldMember,
+            "what can start is the old one"
+        );
     }
 
     #[test]
-    fn what_is_being_undone_can_always_be_finished() {
+    fn interrupted_rollback_can_always_finish() {
         for operation in [
-            Operation::Restore,
-            Operation::RestoreFromDisk,
-            Operation::StandDown,
+            NodeOperation::Restore,
+            NodeOperation::RestoreFromDisk,
+            NodeOperation::StandDown,
         ] {
             for next in operation.steps() {
                 for (can_start, has_old) in
@@ -132,9 +156,9 @@ mod tests {
                         is_undone: true,
                         ..journal(operation, *next)
                     };
-                    let way = WayBack::from(&undone, on_node(can_start, has_old));
+                    let way = RollbackAction::for_journal(&undone, on_node(can_start, has_old));
                     assert!(
-                        ![WayBack::Closed, WayBack::GiveUp].contains(&way),
+                        ![RollbackAction::Closed, RollbackAction::GiveUp].contains(&way),
                         "{undone:?}"
                     );
                 }
@@ -143,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn etcd_never_starts_with_nothing_in_the_place_of_a_member() {
+    fn rollback_never_starts_empty_member() {
         for operation in ALL {
             for next in operation.steps() {
                 for is_undone in [false, true] {
@@ -151,18 +175,18 @@ mod tests {
                         is_undone,
                         ..journal(operation, *next)
                     };
-                    let way = WayBack::from(&journal, on_node(false, false));
-                    assert_ne!(way, WayBack::OldMember, "{journal:?}");
+                    let way = RollbackAction::for_journal(&journal, on_node(false, false));
+                    assert_ne!(way, RollbackAction::OldMember, "{journal:?}");
                 }
             }
         }
     }
 
     #[test]
-    fn after_a_new_cluster_began_here_the_old_member_never_starts_again() {
+    fn old_member_never_restarts_after_new_cluster() {
         let given_up = Journal {
             began_new_cluster: true,
-            ..journal(Operation::Restore, Step::StartEtcd).stood_down()
+            ..journal(NodeOperation::Restore, OperationStep::StartEtcd).to_rollback_fence()
         };
         let id = "0123456789abcdef";
         for operation in ALL {
@@ -173,38 +197,46 @@ mod tests {
                     ..begun
                 };
                 let down = Journal {
-                    next: Step::Done,
-                    ..later.stood_down()
+                    next: OperationStep::Done,
+                    ..later.to_rollback_fence()
                 };
                 for journal in [down, later] {
-                    let way = WayBack::from(&journal, on_node(false, true));
-                    assert_ne!(way, WayBack::OldMember, "{journal:?}");
+                    let way = RollbackAction::for_journal(&journal, on_node(false, true));
+                    assert_ne!(way, RollbackAction::OldMember, "{journal:?}");
                 }
             }
         }
     }
 
     #[test]
-    fn after_a_join_to_another_cluster_the_old_member_never_starts_again() {
-        for next in [Step::AddMember, Step::StartEtcd, Step::Promote] {
+    fn old_member_never_restarts_after_join() {
+        for next in [
+            OperationStep::AddMember,
+            OperationStep::StartEtcd,
+            OperationStep::Promote,
+        ] {
             let down = Journal {
-                next: Step::Done,
-                ..journal(Operation::Join, next).stood_down()
+                next: OperationStep::Done,
+                ..journal(NodeOperation::Join, next).to_rollback_fence()
             };
-            let way = WayBack::from(&down, on_node(false, true));
-            assert_eq!(way, WayBack::Closed, "{next:?}");
+            let way = RollbackAction::for_journal(&down, on_node(false, true));
+            assert_eq!(way, RollbackAction::Closed, "{next:?}");
         }
     }
 
     #[test]
-    fn a_stand_down_that_a_rollback_began_is_finished_by_the_next_one() {
-        let mut down = journal(Operation::Join, Step::MoveAside).stood_down();
+    fn next_rollback_finishes_interrupted_fence() {
+        let mut down = journal(NodeOperation::Join, OperationStep::MoveAside).to_rollback_fence();
         assert_eq!(
-            WayBack::from(&down, on_node(true, true)),
-            WayBack::StandDown
+            RollbackAction::for_journal(&down, on_node(true, true)),
+            RollbackAction::StandDown
         );
-        down.next = Step::Done;
-        let way = WayBack::from(&down, on_node(false, true));
-        assert_eq!(way, WayBack::OldMember, "it is stood down, as others are");
+        down.next = OperationStep::Done;
+        let way = RollbackAction::for_journal(&down, on_node(false, true));
+        assert_eq!(
+            way,
+            RollbackAction::OldMember,
+            "it is stood down, as others are"
+        );
     }
 }

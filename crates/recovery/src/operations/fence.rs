@@ -1,23 +1,23 @@
 //! Fences a node, so that another node can be restored, or this one from different data.
 
 use crate::console::Console;
-use crate::diagnosis::{MemberState, Situation, advise};
+use crate::diagnosis::{MemberState, NodeSituation, advise};
 use crate::error::{Result, bail};
 use crate::inspect::survey::survey;
-use crate::journal::rollback_action::WayBack;
-use crate::journal::{Journal, Operation, Step};
-use crate::node::Node;
-use crate::operations::resume::{begin, work};
-use crate::operations::rollback::stand_down_again;
+use crate::journal::rollback_action::RollbackAction;
+use crate::journal::{Journal, NodeOperation, OperationStep};
+use crate::node::LocalNode;
+use crate::operations::resume::{new_journal, run_operation};
+use crate::operations::rollback::roll_back_to_fenced;
 use crate::preflight::checks::check_node;
 use jiff::Timestamp;
-use restore::random_id;
+use restore::random_restore_id;
 
 /// Stops this node's control plane and moves its member's data aside.
-pub async fn stand_down(mut node: Node, console: &dyn Console) -> Result<()> {
+pub async fn fence_node(mut node: LocalNode, console: &dyn Console) -> Result<()> {
     check_node(&node)?;
     if let Some(begun) = node.journal.clone()
-        && can_be_given_up(&node, &begun)
+        && can_be_abandoned(&node, &begun)
     {
         console.confirm(
             node.name(),
@@ -28,12 +28,12 @@ pub async fn stand_down(mut node: Node, console: &dyn Console) -> Result<()> {
                 begun.operation.name()
             ),
         )?;
-        return stand_down_again(&mut node, &begun, console).await;
+        return roll_back_to_fenced(&mut node, &begun, console).await;
     }
     let served = node.journal.clone().filter(has_served);
     let mut journal = match &served {
-        Some(served) => after(&node, served)?,
-        None => begin(&node, Operation::StandDown)?,
+        Some(served) => fence_journal_after(&node, served)?,
+        None => new_journal(&node, NodeOperation::StandDown)?,
     };
     if journal.was_stood_down {
         bail!(
@@ -44,7 +44,7 @@ pub async fn stand_down(mut node: Node, console: &dyn Console) -> Result<()> {
     let facts = survey(&node).await.facts;
     let works = match (advise(&facts).situation, &facts.member) {
         // Leave `had_quorum` unset: the newest backup predates the loss and is safe to restore.
-        (Situation::DataLost, _) => {
+        (NodeSituation::DataLost, _) => {
             "etcd probably started with an empty database, because its revision is lower than \
              that of a verified backup. You can restore the missing data after --stand-down \
              completes. "
@@ -66,40 +66,46 @@ pub async fn stand_down(mut node: Node, console: &dyn Console) -> Result<()> {
     )?;
     node.lock()?;
     if let Some(served) = &served {
-        node.journal_file.keep(served)?;
+        node.journal_file.archive(served)?;
     }
     node.journal_file.write(&journal)?;
-    work(&node, journal, console).await
+    run_operation(&node, journal, console).await
 }
 
 /// Returns whether an operation was interrupted before it started a new member. Another node may
 /// since have been restored unnoticed, so neither this restore nor the old member may continue.
-fn can_be_given_up(node: &Node, begun: &Journal) -> bool {
+fn can_be_abandoned(node: &LocalNode, begun: &Journal) -> bool {
     let is_restore = matches!(
         begun.operation,
-        Operation::Restore | Operation::RestoreFromDisk
+        NodeOperation::Restore | NodeOperation::RestoreFromDisk
     );
-    let was_started = matches!(node.way_back(begun), WayBack::GiveUp | WayBack::Closed);
+    let was_started = matches!(
+        node.rollback_action(begun),
+        RollbackAction::GiveUp | RollbackAction::Closed
+    );
     (is_restore || begun.is_undone) && !was_started
 }
 
 /// Returns whether the operation's new member has served clients, and so may hold data that is in
 /// no backup.
 fn has_served(journal: &Journal) -> bool {
-    let served = matches!(journal.next, Step::StartApiServer | Step::Continue);
+    let served = matches!(
+        journal.next,
+        OperationStep::StartApiServer | OperationStep::Continue
+    );
     served && !journal.is_undone
 }
 
 /// Creates the journal for fencing a node with an unfinished restore or join. A rollback returns to
 /// that paused operation.
-fn after(node: &Node, served: &Journal) -> Result<Journal> {
-    let id = random_id()?;
+fn fence_journal_after(node: &LocalNode, served: &Journal) -> Result<Journal> {
+    let id = random_restore_id()?;
     let (parts, now) = (&node.control_plane.parts, Timestamp::now());
-    let journal = Journal::begin(Operation::StandDown, parts, None, id.as_str(), now);
+    let journal = Journal::begin(NodeOperation::StandDown, parts, None, id.as_str(), now);
     Ok(Journal {
-        from_earlier: Some(served.own_dir()),
+        from_earlier: Some(served.work_dir_name()),
         earlier_waits: true,
-        waiting: Some(served.own_dir()),
+        waiting: Some(served.work_dir_name()),
         ..journal
     })
 }

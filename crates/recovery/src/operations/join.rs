@@ -1,16 +1,16 @@
 //! Implements the steps that add an empty member to a cluster that has quorum.
 
-use super::steps::{LOOK_EVERY, Work};
+use super::steps::{OperationRunner, POLL_INTERVAL};
 use crate::error::{RecoveryError, Result, bail, problem};
 use crate::inspect::survey::name_or_id;
 use etcd_client::MemberClient;
 use std::time::{Duration, Instant};
 
-const CATCHES_UP_WITHIN: Duration = Duration::from_secs(3600);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3600);
 /// How long to wait for all members to be connected to each other.
-const HEALTHY_WITHIN: Duration = Duration::from_secs(60);
+const CLUSTER_HEALTH_TIMEOUT: Duration = Duration::from_secs(60);
 
-impl Work<'_> {
+impl OperationRunner<'_> {
     /// Adds the member, retrying until etcd allows it. All members must have been connected for a
     /// few seconds.
     pub(super) async fn add_member(&mut self) -> Result<()> {
@@ -19,7 +19,8 @@ impl Work<'_> {
         loop {
             match self.try_add_member().await {
                 Err(RecoveryError::Member(error))
-                    if started.elapsed() < HEALTHY_WITHIN && error.is_of_unhealthy_cluster() =>
+                    if started.elapsed() < CLUSTER_HEALTH_TIMEOUT
+                        && error.is_unhealthy_cluster() =>
                 {
                     if !is_reported {
                         self.console.report(
@@ -28,7 +29,7 @@ impl Work<'_> {
                         );
                         is_reported = true;
                     }
-                    tokio::time::sleep(LOOK_EVERY).await;
+                    tokio::time::sleep(POLL_INTERVAL).await;
                 }
                 result => return result,
             }
@@ -39,7 +40,7 @@ impl Work<'_> {
     /// members: with kubeadm's initial manifest, an empty member would start its own cluster.
     async fn try_add_member(&mut self) -> Result<()> {
         let endpoint = self.journal.endpoint.clone().unwrap_or_default();
-        let cluster = MemberClient::connect(&self.node.member_at(&endpoint)).await?;
+        let cluster = MemberClient::connect(&self.node.connection_to(&endpoint)).await?;
         let cluster_id = format!("{:x}", cluster.status().await?.cluster_id);
         if self.journal.cluster_id.as_ref() != Some(&cluster_id) {
             bail!(
@@ -51,8 +52,8 @@ impl Work<'_> {
         }
         let own_urls = self.node.peer_urls();
         let name = self.node.name();
-        let mut members = cluster.agreed_members().await?;
-        let is_own = |peer: &etcd_client::Peer| {
+        let mut members = cluster.linearizable_members().await?;
+        let is_own = |peer: &etcd_client::MemberListEntry| {
             peer.name == name || peer.peer_urls.iter().any(|url| own_urls.contains(url))
         };
         let mut all = Vec::new();
@@ -61,7 +62,7 @@ impl Work<'_> {
             all.extend(peer.peer_urls.iter().map(|url| format!("{name}={url}")));
         }
         all.extend(own_urls.iter().map(|url| format!("{name}={url}")));
-        self.node.let_etcd_join(&all.join(","), false)?;
+        self.node.configure_join(&all.join(","), false)?;
         members.retain(is_own);
         // A member without a name has never started. This operation or the user added it.
         let (unused, old): (Vec<_>, Vec<_>) = members.iter().partition(|peer| peer.name.is_empty());
@@ -95,7 +96,7 @@ impl Work<'_> {
         let started = Instant::now();
         let mut last = String::from("still catching up with the leader");
         loop {
-            match self.promoted(&endpoint, id).await {
+            match self.try_promote(&endpoint, id).await {
                 Ok(Some(true)) => break,
                 Ok(Some(false)) => {}
                 Ok(None) => bail!(
@@ -104,15 +105,15 @@ impl Work<'_> {
                 ),
                 Err(error) => last = format!("{error}"),
             }
-            if started.elapsed() > CATCHES_UP_WITHIN {
+            if started.elapsed() > CATCH_UP_TIMEOUT {
                 bail!(
                     "learner {id:x} was not promoted within {}s: {last}\nTo keep waiting, \
                      run `etcd-lifeboat cluster-restore --resume`. If {endpoint} is no \
                      longer available, use --endpoint to specify another member",
-                    CATCHES_UP_WITHIN.as_secs()
+                    CATCH_UP_TIMEOUT.as_secs()
                 );
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         self.console
             .report("promoted the learner to a voting member");
@@ -121,15 +122,15 @@ impl Work<'_> {
 
     /// Promotes the learner if it is ready, and returns whether it serves as a voting member.
     /// Returns `None` if the cluster has no such member.
-    async fn promoted(&self, endpoint: &str, id: u64) -> Result<Option<bool>> {
-        let cluster = MemberClient::connect(&self.node.member_at(endpoint)).await?;
-        let members = cluster.agreed_members().await?;
+    async fn try_promote(&self, endpoint: &str, id: u64) -> Result<Option<bool>> {
+        let cluster = MemberClient::connect(&self.node.connection_to(endpoint)).await?;
+        let members = cluster.linearizable_members().await?;
         let own = members.iter().find(|peer| peer.id == id);
         let Some(own) = own else { return Ok(None) };
         if own.learner && !cluster.promote(id).await? {
             return Ok(Some(false));
         }
-        let own = MemberClient::connect(&self.node.own_member()).await?;
-        Ok(Some(own.agreed_revision().await?.is_some()))
+        let own = MemberClient::connect(&self.node.local_connection()).await?;
+        Ok(Some(own.linearizable_revision().await?.is_some()))
     }
 }

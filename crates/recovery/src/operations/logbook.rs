@@ -1,28 +1,33 @@
 //! Records finished operations in the node's logbook, on a best-effort basis.
 
 use crate::console::Console;
-use crate::journal::{Journal, Operation};
-use crate::node::Node;
-use repository::logbook::Event;
-use repository::logbook::event::{Restore, short};
-use repository::logbook::file::note_in;
+use crate::journal::{Journal, NodeOperation};
+use crate::node::LocalNode;
+use repository::logbook::LogbookEvent;
+use repository::logbook::event::{RestoreEvent, truncate_problem};
+use repository::logbook::file::record_event;
 
 /// Records that an operation finished or was rolled back.
-pub(super) fn log(node: &Node, journal: &Journal, undone: bool, console: &dyn Console) {
+pub(super) fn log_operation(
+    node: &LocalNode,
+    journal: &Journal,
+    undone: bool,
+    console: &dyn Console,
+) {
     let operation = match journal.operation {
-        Operation::Restore => "cluster-restore",
-        Operation::RestoreFromDisk => "cluster-restore-from-disk",
-        Operation::StandDown => "stand-down",
-        Operation::Join => "join",
+        NodeOperation::Restore => "cluster-restore",
+        NodeOperation::RestoreFromDisk => "cluster-restore-from-disk",
+        NodeOperation::StandDown => "stand-down",
+        NodeOperation::Join => "join",
     };
-    let event = Event::Restore(Restore {
+    let event = LogbookEvent::Restore(RestoreEvent {
         operation: operation.into(),
         undone,
-        from: journal.backup.as_deref().map(short),
+        from: journal.backup.as_deref().map(truncate_problem),
         revision: journal.revision,
         data_dir: None,
     });
-    if let Some(problem) = note_in(&node.backup_path, event) {
+    if let Some(problem) = record_event(&node.backup_path, event) {
         console.report(&format!("warning: {problem}"));
     }
 }

@@ -3,23 +3,24 @@
 use crate::error::{Result, problem};
 use crate::inspect::etcd_binary;
 use crate::journal::Journal;
-use crate::node::Node;
+use crate::node::LocalNode;
 use jiff::Timestamp;
-use restore::new_cluster::initial_cluster::{InitialCluster, peer_urls};
-use restore::new_cluster::revision_bump::{Bump, Evidence};
+use restore::new_cluster::initial_cluster::{InitialCluster, parse_peer_urls};
+use restore::new_cluster::revision_bump::{RevisionBump, RevisionEvidence};
 use restore::new_cluster::token::RestoreId;
 use restore::{
-    Identity, OldMember, Plan, RestorePoint, RestoreSettings, Witnesses, choose, plan, random_id,
+    ClusterIdSeed, RestorePlan, RestorePoint, RestoreSettings, RevisionSources, StoppedMember,
+    plan, random_restore_id, resolve_snapshot,
 };
 use std::path::Path;
 
 /// Returns the starting revisions of earlier restores on this node, whose later data may be lost.
-fn earlier_restores(node: &Node) -> Vec<Evidence> {
+fn earlier_restores(node: &LocalNode) -> Vec<RevisionEvidence> {
     // A restore that was rolled back never served clients.
-    let ended = node.journal_file.ended().into_iter();
+    let ended = node.journal_file.list_archived().into_iter();
     let ended = ended.filter(|journal| !journal.is_undone);
     let evidence = ended.filter_map(|journal| {
-        Some(Evidence {
+        Some(RevisionEvidence {
             from: format!("a restore on this node at {}", journal.started_at),
             revision: journal.revision?,
             at: Some(journal.started_at),
@@ -30,31 +31,36 @@ fn earlier_restores(node: &Node) -> Vec<Evidence> {
 
 /// Plans the new member. By default it is the only member, has a random cluster token, and starts
 /// above every revision that a client may have seen.
-pub(super) fn plan_of(node: &Node, journal: &Journal, source: &Path, is_raw: bool) -> Result<Plan> {
-    let dirs = node.dirs(&journal.own_dir());
+pub(super) fn plan_new_member(
+    node: &LocalNode,
+    journal: &Journal,
+    source: &Path,
+    is_raw: bool,
+) -> Result<RestorePlan> {
+    let dirs = node.dirs(&journal.work_dir_name());
     let source = source
         .to_str()
         .ok_or_else(|| problem!("the source path is not valid UTF-8"))?;
-    let chosen = choose(source, &node.backup_path)?;
+    let chosen = resolve_snapshot(source, &node.backup_path)?;
     let urls = node.peer_urls();
     let name = node.name();
     let alone: Vec<_> = urls.iter().map(|url| format!("{name}={url}")).collect();
     let (cluster, id, revision) = match &journal.together {
-        None => (alone.join(","), random_id()?, None),
+        None => (alone.join(","), random_restore_id()?, None),
         Some(together) => (
             together.members.clone(),
             RestoreId::parse(&together.restore_id)?,
             together.revision,
         ),
     };
-    let (old_dir, old_wal) = if dirs.has_old() {
+    let (old_dir, old_wal) = if dirs.is_old_moved_aside() {
         (dirs.old_data_dir(), dirs.old_wal_dir())
     } else {
-        node.old_data()
+        node.old_data_dirs()
     };
     // Ignore an old member that is unreadable or in use. Its revision is checked once it has
     // stopped.
-    let is_readable = OldMember::read(&old_dir, old_wal.as_deref()).is_ok();
+    let is_readable = StoppedMember::read(&old_dir, old_wal.as_deref()).is_ok();
     let settings = RestoreSettings {
         source: chosen.path,
         // The old member's data is never rolled forward.
@@ -67,23 +73,23 @@ pub(super) fn plan_of(node: &Node, journal: &Journal, source: &Path, is_raw: boo
         wal_dir: dirs.new_wal_dir(),
         name: name.into(),
         cluster: InitialCluster::parse(&cluster)?,
-        identity: Identity::Restore {
+        identity: ClusterIdSeed::Restore {
             id,
             is_given: revision.is_some(),
         },
-        bump: revision.map_or(Bump::Auto, Bump::To),
-        id: random_id()?.as_str().into(),
+        bump: revision.map_or(RevisionBump::Auto, RevisionBump::To),
+        id: random_restore_id()?.as_str().into(),
         etcd_version: etcd_binary::version(node),
         // A member's database has no SHA-256 trailer.
         skip_hash_check: is_raw || journal.skip_hash_check,
         allow_corrupt_alarm: journal.allow_corrupt_alarm,
-        witnesses: Witnesses {
+        witnesses: RevisionSources {
             repositories: chosen.repositories,
             data_dir: is_readable.then_some(old_dir),
             wal_dir: old_wal.filter(|_| is_readable),
             known: earlier_restores(node),
         },
     };
-    let advertised = peer_urls("--initial-advertise-peer-urls", &urls.join(","))?;
-    Ok(plan(&settings, &advertised, Timestamp::now())?)
+    let advertised = parse_peer_urls("--initial-advertise-peer-urls", &urls.join(","))?;
+    Ok(plan_restore(&settings, &advertised, Timestamp::now())?)
 }

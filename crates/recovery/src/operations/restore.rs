@@ -1,32 +1,35 @@
 //! Plans a restore, asks for confirmation, and starts it. Everything that can be checked without
 //! stopping etcd is checked before the confirmation.
 
-use crate::console::{Console, Shown};
+use crate::console::{Console, ConsoleMessage};
 use crate::diagnosis::PeerState;
-use crate::error::{Result, bail, failed, problem};
-use crate::inspect::survey::{Survey, chosen_backup, survey, survey_with};
+use crate::error::{Result, bail, error_context, problem};
+use crate::inspect::survey::{NodeSurvey, resolve_backup, survey, survey_with};
 use crate::inspect::{cluster_identity, recovery_options};
-use crate::journal::{Journal, LaterMoment, Operation, Together};
-use crate::node::Node;
-use crate::operations::member_plan::plan_of;
-use crate::operations::resume::{begin, work};
+use crate::journal::{Journal, MultiMemberRestore, NodeOperation, RollForwardTarget};
+use crate::node::LocalNode;
+use crate::operations::member_plan::plan_new_member;
+use crate::operations::resume::{new_journal, run_operation};
 use crate::preflight::checks::{
-    check_backup, check_certificates, check_disk, check_node, check_not_begun, check_peers,
-    check_space_for_member,
+    check_backup, check_certificates, check_disk, check_node, check_not_already_member,
+    check_peers, check_space_for_member,
 };
 use crate::preflight::data_loss;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use platform::control_plane::Component;
-use restore::options::ranking::{RecoveryOption, RecoverySource, Verdict, best};
+use restore::options::ranking::{
+    OptionVerdict, RecoveryOption, RecoverySource, best_recovery_option,
+};
 use restore::{
-    FoundPoint, LATEST, Plan, RecoveryOptions, Refusal, Wanted, caveats, choose, find_point,
+    LATEST, RecoveryOptions, RecoveryTarget, ResolvedRecoveryPoint, RestorePlan, RestoreRefusal,
+    point_in_time_caveats, resolve_recovery_point, resolve_snapshot,
 };
 use std::path::Path;
 use text::escape::{one_line, size};
 use text::shell::ShellCommand;
 
-const NO_OPTION: &str = "cannot restore: no usable backup or etcd data found on this node; no \
+const NOTHING_TO_RESTORE: &str = "cannot restore: no usable backup or etcd data found on this node; no \
                          changes were made. Copy a backup to this node, or run `etcd-lifeboat \
                          cluster-restore` on the other nodes to find one with usable data";
 
@@ -36,7 +39,7 @@ pub enum RestoreFrom {
         /// The name of a backup, `latest`, or a path.
         backup: String,
         /// A later point in time. `latest` is then the newest backup before it.
-        moment: Option<Wanted>,
+        moment: Option<RecoveryTarget>,
     },
     /// The member on this node's own disk.
     ThisDisk,
@@ -45,87 +48,95 @@ pub enum RestoreFrom {
 }
 
 /// The user's choices for a restore.
-pub struct RestoreOptions {
+pub struct ClusterRestoreOptions {
     pub from: RestoreFrom,
     /// Members that the user has confirmed are fenced or destroyed.
     pub without: Vec<String>,
-    pub together: Option<Together>,
+    pub together: Option<MultiMemberRestore>,
     pub skip_hash_check: bool,
     pub allow_corrupt_alarm: bool,
     /// Dry run: only show the plan.
     pub is_plan: bool,
 }
 
-struct Planning<'p> {
-    node: Node,
+struct RestorePlanner<'p> {
+    node: LocalNode,
     journal: Journal,
     is_plan: bool,
     console: &'p dyn Console,
 }
 
 /// How a backup was chosen.
-enum Choice {
-    Named(Option<Box<FoundPoint>>),
+enum BackupChoice {
+    Named(Option<Box<ResolvedRecoveryPoint>>),
     /// Holds the table rows and the time of the validated recovery option.
     Newest(Vec<[String; 2]>, Option<Timestamp>),
 }
 
 /// Restores this node, up to the point at which the administrator has to look at the cluster.
-pub async fn restore(node: Node, options: RestoreOptions, console: &dyn Console) -> Result<()> {
+pub async fn restore(
+    node: LocalNode,
+    options: ClusterRestoreOptions,
+    console: &dyn Console,
+) -> Result<()> {
     check_node(&node)?;
     let journal = Journal {
         without: options.without,
         together: options.together,
         skip_hash_check: options.skip_hash_check,
         allow_corrupt_alarm: options.allow_corrupt_alarm,
-        ..begin(&node, Operation::Restore)?
+        ..new_journal(&node, NodeOperation::Restore)?
     };
-    let planning = Planning {
+    let planning = RestorePlanner {
         node,
         journal,
         is_plan: options.is_plan,
         console,
     };
     match options.from {
-        RestoreFrom::Backup { backup, moment } => planning.named(&backup, moment).await,
-        RestoreFrom::ThisDisk => planning.this_disk().await,
-        RestoreFrom::Newest => planning.newest().await,
+        RestoreFrom::Backup { backup, moment } => planning.restore_named(&backup, moment).await,
+        RestoreFrom::ThisDisk => planning.restore_this_disk().await,
+        RestoreFrom::Newest => planning.restore_newest().await,
     }
 }
 
-impl Planning<'_> {
-    async fn named(mut self, backup: &str, moment: Option<Wanted>) -> Result<()> {
-        let found = moment.map(|moment| point_of(&self.node, backup, moment));
+impl RestorePlanner<'_> {
+    async fn restore_named(mut self, backup: &str, moment: Option<RecoveryTarget>) -> Result<()> {
+        let found = moment.map(|moment| resolve_point_in_time(&self.node, backup, moment));
         let found = found.transpose()?;
         let backup = match &found {
-            None => chosen_backup(&self.node, backup, self.console)?,
+            None => resolve_backup(&self.node, backup, self.console)?,
             Some(found) => found.backup.clone(),
         };
         let point = found.as_ref().and_then(|found| found.point.as_ref());
-        self.journal.later = point.map(|point| LaterMoment {
+        self.journal.later = point.map(|point| RollForwardTarget {
             life: point.life,
             revision: point.revision,
         });
-        self.backup(&backup, Choice::Named(found.map(Box::new)))
+        self.restore_from_backup(&backup, BackupChoice::Named(found.map(Box::new)))
             .await
     }
 
-    async fn newest(mut self) -> Result<()> {
+    async fn restore_newest(mut self) -> Result<()> {
         let survey = survey(&self.node).await;
         check_peers(&survey, &self.journal)?;
         let latest = survey.facts.backup.as_ref();
-        let latest = latest.map(|_| chosen_backup(&self.node, LATEST, self.console));
+        let latest = latest.map(|_| resolve_backup(&self.node, LATEST, self.console));
         let latest = latest.transpose()?;
-        let options = self.options(latest.as_ref().and_then(|path| path.file_name()?.to_str()));
-        let chosen = best(&options.all).ok_or_else(|| problem!("{NO_OPTION}"))?;
+        let options =
+            self.find_options(latest.as_ref().and_then(|path| path.file_name()?.to_str()));
+        let chosen =
+            best_recovery_option(&options.all).ok_or_else(|| problem!("{NOTHING_TO_RESTORE}"))?;
         let Some(backup) = chosen.source.backup() else {
-            return self.member(&survey, chosen, options.rows(chosen)).await;
+            return self
+                .restore_from_member(&survey, chosen, options.rows(chosen))
+                .await;
         };
         if let (RecoverySource::BackupAndChangeLog { history, .. }, Some(revision)) =
             (&chosen.source, chosen.revision)
         {
             let life = *history;
-            self.journal.later = Some(LaterMoment { life, revision });
+            self.journal.later = Some(RollForwardTarget { life, revision });
         }
         let mut rows = options.rows(chosen);
         if options.all.iter().any(|one| one.source.backup().is_none()) {
@@ -134,11 +145,11 @@ impl Planning<'_> {
             rows.push(["note".into(), text.into()]);
         }
         let backup = self.node.backup_path.join(backup);
-        self.backup(&backup, Choice::Newest(rows, chosen.time))
+        self.restore_from_backup(&backup, BackupChoice::Newest(rows, chosen.time))
             .await
     }
 
-    async fn this_disk(self) -> Result<()> {
+    async fn restore_this_disk(self) -> Result<()> {
         if !self.node.can_restore_disk() {
             bail!(
                 "cannot restore from this node's disk: this platform has no standalone etcd \
@@ -147,34 +158,36 @@ impl Planning<'_> {
         }
         let survey = survey(&self.node).await;
         check_peers(&survey, &self.journal)?;
-        let options = self.options(survey.facts.backup.as_ref().map(|one| one.name.as_str()));
-        let chosen = own_option(&self.node, &options)?;
+        let options = self.find_options(survey.facts.backup.as_ref().map(|one| one.name.as_str()));
+        let chosen = best_disk_option(&self.node, &options)?;
         let mut rows = options.rows(chosen);
-        if let Some(best) = best(&options.all).filter(|best| best.rank() > chosen.rank()) {
+        if let Some(best) =
+            best_recovery_option(&options.all).filter(|best| best.rank() > chosen.rank())
+        {
             let (point, source) = (best.recovery_point(), &best.source);
             let text = format!("--newest would restore from {source} instead ({point})");
             rows.push(["warning".into(), text]);
         }
-        self.member(&survey, chosen, rows).await
+        self.restore_from_member(&survey, chosen, rows).await
     }
 
-    fn options(&self, latest: Option<&str>) -> RecoveryOptions {
+    fn find_options(&self, latest: Option<&str>) -> RecoveryOptions {
         let (node, console) = (&self.node, self.console);
-        let accepted = recovery_options::accepted(node, Some(&self.journal));
+        let accepted = recovery_options::source_check_options(node, Some(&self.journal));
         let options =
-            recovery_options::find(node, latest, Some(node.old_data()), accepted, console);
-        console.show(Shown::Options(&options.all));
+            recovery_options::find(node, latest, Some(node.old_data_dirs()), accepted, console);
+        console.show(ConsoleMessage::Options(&options.all));
         options
     }
 
-    async fn member(
+    async fn restore_from_member(
         mut self,
-        survey: &Survey,
+        survey: &NodeSurvey,
         option: &RecoveryOption,
         mut rows: Vec<[String; 2]>,
     ) -> Result<()> {
         let node = &self.node;
-        self.journal.restore_member(option);
+        self.journal.switch_to_disk_restore(option);
         let mut warnings = check_certificates(node, Timestamp::now())?;
         warnings.extend(check_disk(node, option)?);
         rows.insert(0, ["node".into(), node.name().into()]);
@@ -185,19 +198,20 @@ impl Planning<'_> {
                 .iter()
                 .map(|text| ["warning".into(), one_line(text)]),
         );
-        self.console.show(Shown::Plan(&rows));
+        self.console.show(ConsoleMessage::Plan(&rows));
         let cluster = "a new single-member cluster will start from the data on this node's disk. \
              The previous data directory will be retained.";
-        self.confirm(survey, cluster).await
+        self.confirm_and_run(survey, cluster).await
     }
 
-    async fn backup(mut self, backup: &Path, choice: Choice) -> Result<()> {
+    async fn restore_from_backup(mut self, backup: &Path, choice: BackupChoice) -> Result<()> {
         let (node, journal, console) = (&self.node, &mut self.journal, self.console);
-        let backup = std::path::absolute(backup).map_err(failed("cannot find the backup"))?;
+        let backup =
+            std::path::absolute(backup).map_err(error_context("cannot find the backup"))?;
         let text = backup.to_str();
         let text = text.ok_or_else(|| problem!("the backup path is not valid UTF-8"))?;
         journal.backup = Some(text.into());
-        let plan = plan_of(node, journal, &backup, false)?;
+        let plan = plan_new_member(node, journal, &backup, false)?;
         if let (Some(together), Some(id)) = (&mut journal.together, &plan.restore_id) {
             together.restore_id = id.as_str().into();
             together.revision = Some(plan.revision());
@@ -207,9 +221,9 @@ impl Planning<'_> {
         let survey = survey_with(node, members.map_or(&[], |all| &all.members)).await;
         check_peers(&survey, journal)?;
         if journal.together.is_some() {
-            check_not_begun(node, &survey, plan.cluster_id).await?;
+            check_not_already_member(node, &survey, plan.cluster_id).await?;
         }
-        if let Some(refusal) = Refusal::downgrade(&plan.facts) {
+        if let Some(refusal) = RestoreRefusal::downgrade(&plan.facts) {
             bail!(
                 "cannot restore this backup: {refusal}; no changes were made. Use a backup \
                  taken before the downgrade started or after it finished"
@@ -217,16 +231,16 @@ impl Planning<'_> {
         }
         check_space_for_member(node, plan.needed_bytes)?;
         let warnings = check_backup(node, &survey, plan.source(), Timestamp::now()).await?;
-        let mut rows = plan_for_people(node, &survey, &plan, journal, &warnings, self.is_plan);
+        let mut rows = plan_rows(node, &survey, &plan, journal, &warnings, self.is_plan);
         let at = match choice {
-            Choice::Newest(chosen, at) => {
+            BackupChoice::Newest(chosen, at) => {
                 rows.splice(1..1, chosen);
                 at
             }
-            Choice::Named(found) => {
+            BackupChoice::Named(found) => {
                 let monitor = console.progress();
-                plan.prove_source(&*monitor)?;
-                let notes = caveats(plan.source(), &*monitor)?.into_iter();
+                plan.verify_source(&*monitor)?;
+                let notes = point_in_time_caveats(plan.source(), &*monitor)?.into_iter();
                 monitor.finish();
                 let point = found
                     .iter()
@@ -235,7 +249,7 @@ impl Planning<'_> {
                 found.and_then(|found| found.at)
             }
         };
-        console.show(Shown::Plan(&rows));
+        console.show(ConsoleMessage::Plan(&rows));
         let disk = &survey.facts.disk;
         data_loss::show(node, disk, plan.source(), at, self.is_plan, console);
         let cluster = match journal.together {
@@ -245,10 +259,10 @@ impl Planning<'_> {
                  --members have been restored."
             }
         };
-        self.confirm(&survey, cluster).await
+        self.confirm_and_run(&survey, cluster).await
     }
 
-    async fn confirm(mut self, survey: &Survey, cluster: &str) -> Result<()> {
+    async fn confirm_and_run(mut self, survey: &NodeSurvey, cluster: &str) -> Result<()> {
         if self.is_plan {
             return Ok(());
         }
@@ -256,35 +270,39 @@ impl Planning<'_> {
             self.node.name(),
             &format!(
                 "{}This node's control plane will be stopped, and {cluster}{}",
-                danger_of(survey),
-                for_other_api_servers(&self.node)
+                split_brain_warning(survey),
+                external_api_server_warning(&self.node)
             ),
         )?;
         self.node.lock()?;
         self.node.journal_file.write(&self.journal)?;
-        work(&self.node, self.journal, self.console).await
+        run_operation(&self.node, self.journal, self.console).await
     }
 }
 
 /// Returns the best option that uses the member's own data. Data that has diverged from the backups
 /// is eligible too, because the user asked for this disk.
-fn own_option<'o>(node: &Node, options: &'o RecoveryOptions) -> Result<&'o RecoveryOption> {
+fn best_disk_option<'o>(
+    node: &LocalNode,
+    options: &'o RecoveryOptions,
+) -> Result<&'o RecoveryOption> {
     let own = || {
         options
             .all
             .iter()
             .filter(|one| one.source.backup().is_none())
     };
-    let usable = own().filter(|one| one.is_valid() || matches!(one.verdict, Verdict::Diverged(_)));
+    let usable =
+        own().filter(|one| one.is_valid() || matches!(one.verdict, OptionVerdict::Diverged(_)));
     if let Some(chosen) = usable.max_by_key(|one| (one.is_valid(), one.rank())) {
         return Ok(chosen);
     }
     let problem = match own().next_back().map(|one| &one.verdict) {
-        None => format!("{} contains no etcd data", node.old_data().0.display()),
-        Some(Verdict::Rejected(reason)) => reason.to_string(),
+        None => format!("{} contains no etcd data", node.old_data_dirs().0.display()),
+        Some(OptionVerdict::Rejected(reason)) => reason.to_string(),
         Some(_) => "a verified backup has newer data".into(),
     };
-    match best(&options.all) {
+    match best_recovery_option(&options.all) {
         Some(_) => bail!(
             "cannot restore from this node's disk: {problem}; no changes were made. To restore \
              the most recent usable data, use --newest instead of --from-this-disk"
@@ -293,18 +311,27 @@ fn own_option<'o>(node: &Node, options: &'o RecoveryOptions) -> Result<&'o Recov
     }
 }
 
-fn point_of(node: &Node, backup: &str, moment: Wanted) -> Result<FoundPoint> {
+fn resolve_point_in_time(
+    node: &LocalNode,
+    backup: &str,
+    moment: RecoveryTarget,
+) -> Result<ResolvedRecoveryPoint> {
     let root = &node.backup_path;
     let named = match backup {
         LATEST => None,
-        backup => Some(choose(backup, root)?.path),
+        backup => Some(resolve_snapshot(backup, root)?.path),
     };
-    let can_be_of = |backup: &Path| cluster_identity::can_be_of(node, backup);
-    Ok(find_point(root, named.as_deref(), moment, &can_be_of)?)
+    let can_be_of = |backup: &Path| cluster_identity::may_belong_to_cluster(node, backup);
+    Ok(resolve_recovery_point(
+        root,
+        named.as_deref(),
+        moment,
+        &can_be_of,
+    )?)
 }
 
 /// Returns a split-brain warning if the unreachable members could form a quorum.
-fn danger_of(survey: &Survey) -> String {
+fn split_brain_warning(survey: &NodeSurvey) -> String {
     let peers = &survey.facts.peers;
     let silent = peers
         .iter()
@@ -323,7 +350,7 @@ fn danger_of(survey: &Survey) -> String {
 }
 
 /// Returns a warning for a dedicated etcd node, where nothing waits for `--continue`.
-fn for_other_api_servers(node: &Node) -> &'static str {
+fn external_api_server_warning(node: &LocalNode) -> &'static str {
     match node.control_plane.part(Component::KubeApiserver) {
         Some(_) => "",
         None => {
@@ -335,10 +362,10 @@ fn for_other_api_servers(node: &Node) -> &'static str {
     }
 }
 
-fn plan_for_people(
-    node: &Node,
-    survey: &Survey,
-    plan: &Plan,
+fn plan_rows(
+    node: &LocalNode,
+    survey: &NodeSurvey,
+    plan: &RestorePlan,
     journal: &Journal,
     warnings: &[String],
     is_plan: bool,
@@ -395,30 +422,30 @@ fn plan_for_people(
     rows
 }
 
-fn old_member_row(node: &Node, journal: &Journal) -> [String; 2] {
-    let aside = node.dirs(&journal.own_dir()).old_data_dir();
-    let place = match node.old_data().0.join("member").symlink_metadata() {
+fn old_member_row(node: &LocalNode, journal: &Journal) -> [String; 2] {
+    let aside = node.dirs(&journal.work_dir_name()).old_data_dir();
+    let place = match node.old_data_dirs().0.join("member").symlink_metadata() {
         Ok(_) => format!("kept in {}", aside.display()),
         Err(_) => "none on this node".into(),
     };
     ["previous data".into(), place]
 }
 
-fn peer_rows(survey: &Survey, journal: &Journal) -> Vec<[String; 2]> {
+fn peer_rows(survey: &NodeSurvey, journal: &Journal) -> Vec<[String; 2]> {
     let mut rows = Vec::new();
     for peer in &survey.facts.peers {
         let state = match peer.state {
-            PeerState::Quorum => peer.state.text().into(),
-            _ if journal.begins_with(&peer.name, &peer.urls) => {
+            PeerState::Quorum => peer.state.description().into(),
+            _ if journal.is_restored_with(&peer.name, &peer.urls) => {
                 "to be restored from the same backup (--members)".into()
             }
             PeerState::Stopped | PeerState::Unreachable => {
                 format!(
                     "{}; you confirmed it is fenced (--stand-down) or permanently gone",
-                    peer.state.text()
+                    peer.state.description()
                 )
             }
-            state => state.text().into(),
+            state => state.description().into(),
         };
         rows.push([format!("member {}", peer.name), state]);
     }

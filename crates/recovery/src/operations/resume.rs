@@ -1,29 +1,33 @@
 //! Starts a join, and resumes or finishes any operation that is in progress.
 
-use super::steps::Work;
-use crate::console::{Console, Shown};
+use super::steps::OperationRunner;
+use crate::console::{Console, ConsoleMessage};
 use crate::diagnosis::MemberState;
 use crate::error::{Result, bail, problem};
-use crate::inspect::survey::{Survey, survey};
-use crate::journal::{Journal, Operation, Step};
-use crate::node::Node;
-use crate::operations::logbook::log;
-use crate::operations::next_steps::{pause_text, text_for_others};
+use crate::inspect::survey::{NodeSurvey, survey};
+use crate::journal::{Journal, NodeOperation, OperationStep};
+use crate::node::LocalNode;
+use crate::operations::logbook::log_operation;
+use crate::operations::next_steps::{other_nodes_text, pause_text};
 use crate::preflight::checks::{check_certificates, check_node};
 use crate::preflight::volume_attachments;
 use etcd_client::MemberClient;
-use etcd_client::host_of;
+use etcd_client::parse_url_host;
 use jiff::Timestamp;
 use platform::control_plane::Component;
-use restore::random_id;
+use restore::random_restore_id;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use text::shell::ShellCommand;
 
 /// Joins this node, as an empty member, to a cluster that has quorum.
-pub async fn join(mut node: Node, endpoint: Option<String>, console: &dyn Console) -> Result<()> {
+pub async fn join(
+    mut node: LocalNode,
+    endpoint: Option<String>,
+    console: &dyn Console,
+) -> Result<()> {
     check_node(&node)?;
-    let mut journal = begin(&node, Operation::Join)?;
+    let mut journal = new_journal(&node, NodeOperation::Join)?;
     let survey = survey(&node).await;
     if let MemberState::Quorum { learner: false, .. } = survey.facts.member {
         bail!(
@@ -33,15 +37,15 @@ pub async fn join(mut node: Node, endpoint: Option<String>, console: &dyn Consol
     }
     let endpoint = match endpoint {
         Some(endpoint) => endpoint,
-        None => only_cluster(&survey)?,
+        None => unambiguous_endpoint(&survey)?,
     };
-    let old = check_cluster(&node, &endpoint, &mut journal).await?;
+    let old = check_can_join(&node, &endpoint, &mut journal).await?;
     for warning in check_certificates(&node, Timestamp::now())? {
         console.report(&format!("warning: {warning}"));
     }
     // Check now that etcd's configuration can be rewritten, while it is still safe to fail.
     let sample = format!("{}=https://127.0.0.1:2380", node.name());
-    node.let_etcd_join(&sample, true)
+    node.configure_join(&sample, true)
         .map_err(|error| problem!("cannot join: {error}; no changes were made"))?;
     let removed = match old {
         true => {
@@ -62,12 +66,12 @@ pub async fn join(mut node: Node, endpoint: Option<String>, console: &dyn Consol
     node.lock()?;
     journal.endpoint = Some(endpoint);
     node.journal_file.write(&journal)?;
-    work(&node, journal, console).await
+    run_operation(&node, journal, console).await
 }
 
 /// Returns an endpoint of the only cluster with quorum. After a restore, the previous cluster may
 /// have quorum too.
-fn only_cluster(survey: &Survey) -> Result<String> {
+fn unambiguous_endpoint(survey: &NodeSurvey) -> Result<String> {
     let mut endpoints = survey.with_quorum();
     let Some(first) = endpoints.next() else {
         bail!(
@@ -91,15 +95,16 @@ fn only_cluster(survey: &Survey) -> Result<String> {
 
 /// Checks that the cluster can accept this member. Returns whether it still has this node's old
 /// one.
-async fn check_cluster(node: &Node, endpoint: &str, journal: &mut Journal) -> Result<bool> {
-    let cluster = MemberClient::connect(&node.member_at(endpoint)).await?;
-    let members = cluster.agreed_members().await?;
+async fn check_can_join(node: &LocalNode, endpoint: &str, journal: &mut Journal) -> Result<bool> {
+    let cluster = MemberClient::connect(&node.connection_to(endpoint)).await?;
+    let members = cluster.linearizable_members().await?;
     let cluster_id = cluster.status().await?.cluster_id;
     let own_urls = node.peer_urls();
     let name = node.name();
-    let has_name = |peer: &&etcd_client::Peer| peer.name == name;
-    let has_url =
-        |peer: &&etcd_client::Peer| peer.peer_urls.iter().any(|url| own_urls.contains(url));
+    let has_name = |peer: &&etcd_client::MemberListEntry| peer.name == name;
+    let has_url = |peer: &&etcd_client::MemberListEntry| {
+        peer.peer_urls.iter().any(|url| own_urls.contains(url))
+    };
     let half = members.iter().find(|peer| {
         let is_named = has_name(peer) || peer.name.is_empty();
         (has_name(peer) && !has_url(peer)) || (has_url(peer) && !is_named)
@@ -128,11 +133,11 @@ async fn check_cluster(node: &Node, endpoint: &str, journal: &mut Journal) -> Re
         );
     }
     let is_loopback = |url: &&String| {
-        let host = host_of(url);
+        let host = parse_url_host(url);
         host == "localhost" || host.starts_with("127.") || host == "::1"
     };
     let has_no_address =
-        |peer: &&&etcd_client::Peer| peer.peer_urls.iter().all(|url| is_loopback(&url));
+        |peer: &&&etcd_client::MemberListEntry| peer.peer_urls.iter().all(|url| is_loopback(&url));
     // Old versions of kubeadm gave the first member a loopback peer URL.
     if let Some(peer) = others.iter().find(has_no_address)
         && !own_urls.iter().all(|url| is_loopback(&url))
@@ -151,7 +156,7 @@ async fn check_cluster(node: &Node, endpoint: &str, journal: &mut Journal) -> Re
     let mut healthy = BTreeSet::new();
     for peer in &others {
         for url in &peer.client_urls {
-            let Ok(member) = MemberClient::connect(&node.member_at(url)).await else {
+            let Ok(member) = MemberClient::connect(&node.connection_to(url)).await else {
                 continue;
             };
             if let Ok(status) = member.status().await
@@ -178,11 +183,11 @@ async fn check_cluster(node: &Node, endpoint: &str, journal: &mut Journal) -> Re
 
 /// Creates the journal of a new operation. Any previous one must have finished or be a completed
 /// fence operation.
-pub(super) fn begin(node: &Node, operation: Operation) -> Result<Journal> {
+pub(super) fn new_journal(node: &LocalNode, operation: NodeOperation) -> Result<Journal> {
     let before = node.journal.as_ref();
     if let Some(before) = before
         && (before.operation, before.next, before.is_undone)
-            != (Operation::StandDown, Step::Done, false)
+            != (NodeOperation::StandDown, OperationStep::Done, false)
     {
         bail!(
             "this node has an unfinished {} operation; run `etcd-lifeboat cluster-restore` \
@@ -190,14 +195,18 @@ pub(super) fn begin(node: &Node, operation: Operation) -> Result<Journal> {
             before.operation.name()
         );
     }
-    let id = random_id()?;
+    let id = random_restore_id()?;
     let (parts, now) = (&node.control_plane.parts, Timestamp::now());
     Ok(Journal::begin(operation, parts, before, id.as_str(), now))
 }
 
 /// Resumes an operation after a crash or an error. For a join, `endpoint` selects another member of
 /// the target cluster.
-pub async fn resume(mut node: Node, endpoint: Option<String>, console: &dyn Console) -> Result<()> {
+pub async fn resume(
+    mut node: LocalNode,
+    endpoint: Option<String>,
+    console: &dyn Console,
+) -> Result<()> {
     let Some(mut journal) = node.journal.clone() else {
         bail!(
             "there is nothing to resume on this node; run `etcd-lifeboat cluster-restore` to see \
@@ -211,15 +220,15 @@ pub async fn resume(mut node: Node, endpoint: Option<String>, console: &dyn Cons
             journal.operation.name()
         );
     }
-    if (journal.operation, journal.next) == (Operation::StandDown, Step::Done) {
+    if (journal.operation, journal.next) == (NodeOperation::StandDown, OperationStep::Done) {
         bail!(
             "nothing to resume: this node has already been fenced with --stand-down. Run \
              `etcd-lifeboat cluster-restore` to see the next step"
         );
     }
     // Without this check, the operation would report success although etcd is down.
-    if journal.next == Step::Continue
-        && let Err(error) = MemberClient::connect(&node.own_member()).await
+    if journal.next == OperationStep::Continue
+        && let Err(error) = MemberClient::connect(&node.local_connection()).await
         && !error.needs_user()
     {
         bail!(
@@ -235,33 +244,37 @@ pub async fn resume(mut node: Node, endpoint: Option<String>, console: &dyn Cons
     console.report(&format!(
         "resuming the {} operation; the next step is {}",
         journal.operation.name(),
-        journal.next.name()
+        journal.next.description()
     ));
-    work(&node, journal, console).await
+    run_operation(&node, journal, console).await
 }
 
-pub(super) async fn work(node: &Node, journal: Journal, console: &dyn Console) -> Result<()> {
-    let mut work = Work {
+pub(super) async fn run_operation(
+    node: &LocalNode,
+    journal: Journal,
+    console: &dyn Console,
+) -> Result<()> {
+    let mut work = OperationRunner {
         node,
         journal,
         console,
     };
-    work.go_on().await?;
+    work.run_steps().await?;
     let journal = work.journal.clone();
     if matches!(
         journal.operation,
-        Operation::Restore | Operation::RestoreFromDisk
+        NodeOperation::Restore | NodeOperation::RestoreFromDisk
     ) {
         let old = work.dirs().old_data_dir();
         let data = journal.backup.as_ref().map_or(old, PathBuf::from);
-        let attachments = volume_attachments::of_lost_nodes(&data, &journal.without);
+        let attachments = volume_attachments::attached_to_lost_nodes(&data, &journal.without);
         if !attachments.is_empty() {
-            console.show(Shown::Attachments(&attachments));
+            console.show(ConsoleMessage::Attachments(&attachments));
         }
     }
     match (journal.operation, journal.next) {
-        (Operation::StandDown, _) => {
-            log(node, &journal, false, console);
+        (NodeOperation::StandDown, _) => {
+            log_operation(node, &journal, false, console);
             console.print(
                 "This node is now fenced (--stand-down). Its control plane will remain stopped, \
                  even after a reboot.\nNext, restore one control-plane node (this one or \
@@ -271,8 +284,10 @@ pub(super) async fn work(node: &Node, journal: Journal, console: &dyn Console) -
             );
             Ok(())
         }
-        (Operation::Join, Step::Continue) if !journal.was_stood_down => finish(&mut work),
-        (_, Step::Continue) if !waits_for_person(&journal) => finish(&mut work),
+        (NodeOperation::Join, OperationStep::Continue) if !journal.was_stood_down => {
+            finish(&mut work)
+        }
+        (_, OperationStep::Continue) if !needs_user_inspection(&journal) => finish(&mut work),
         _ => {
             console.print(&pause_text(node, &journal));
             Ok(())
@@ -281,10 +296,13 @@ pub(super) async fn work(node: &Node, journal: Journal, console: &dyn Console) -
 }
 
 /// Starts the components that were waiting for the user, and finishes the operation.
-pub fn go_on(mut node: Node, console: &dyn Console) -> Result<()> {
+pub fn continue_operation(mut node: LocalNode, console: &dyn Console) -> Result<()> {
     let journal = node.journal.clone().filter(|journal| {
         // An API server that serves but is unreachable from here must not block this forever.
-        matches!(journal.next, Step::Continue | Step::StartApiServer) && !journal.is_undone
+        matches!(
+            journal.next,
+            OperationStep::Continue | OperationStep::StartApiServer
+        ) && !journal.is_undone
     });
     let Some(journal) = journal else {
         bail!(
@@ -294,7 +312,7 @@ pub fn go_on(mut node: Node, console: &dyn Console) -> Result<()> {
     };
     node.lock()?;
     let server = node.control_plane.part(Component::KubeApiserver);
-    if journal.next == Step::StartApiServer
+    if journal.next == OperationStep::StartApiServer
         && let Some(server) = server
         && !node.parts.can_start(&server.started_by)
     {
@@ -302,7 +320,7 @@ pub fn go_on(mut node: Node, console: &dyn Console) -> Result<()> {
             "the API server has not been started yet; run `etcd-lifeboat cluster-restore --resume`"
         );
     }
-    finish(&mut Work {
+    finish(&mut OperationRunner {
         node: &node,
         journal,
         console,
@@ -311,7 +329,7 @@ pub fn go_on(mut node: Node, console: &dyn Console) -> Result<()> {
 
 /// Returns whether the node has controllers that must wait until the user has inspected the
 /// cluster.
-fn waits_for_person(journal: &Journal) -> bool {
+fn needs_user_inspection(journal: &Journal) -> bool {
     let mut stopped = journal.stopped.iter();
     stopped.any(|stopped| {
         matches!(
@@ -321,12 +339,12 @@ fn waits_for_person(journal: &Journal) -> bool {
     })
 }
 
-fn finish(work: &mut Work<'_>) -> Result<()> {
-    work.start_others()?;
-    let ended = work.node.journal_file.end(&work.journal)?;
-    log(work.node, &work.journal, false, work.console);
+fn finish(work: &mut OperationRunner<'_>) -> Result<()> {
+    work.start_controllers()?;
+    let ended = work.node.journal_file.finish(&work.journal)?;
+    log_operation(work.node, &work.journal, false, work.console);
     let aside = work.dirs();
-    let mut text = match waits_for_person(&work.journal) {
+    let mut text = match needs_user_inspection(&work.journal) {
         true => String::from(
             "Done: all control-plane components on this node have been started. If you have not \
              already done so, restart the kubelet to clear its cached state: systemctl restart \
@@ -336,10 +354,10 @@ fn finish(work: &mut Work<'_>) -> Result<()> {
             "Done: etcd on {} is serving requests. API servers that use it will reconnect \
              automatically.\n{}",
             work.node.name(),
-            text_for_others(work.node, &work.journal)
+            other_nodes_text(work.node, &work.journal)
         ),
     };
-    if aside.has_old() {
+    if aside.is_old_moved_aside() {
         text += &format!(
             "This node's previous etcd data is retained in {}. Delete it once you are sure you \
              no longer need it.\n",

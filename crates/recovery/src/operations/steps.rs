@@ -1,21 +1,24 @@
 //! Executes the steps of a journal. Every step is idempotent.
 
-use crate::console::{Console, Shown};
+use crate::console::{Console, ConsoleMessage};
 use crate::control_plane::{MemberDirs, processes};
-use crate::error::{RecoveryError, Result, bail, failed, problem};
+use crate::error::{RecoveryError, Result, bail, error_context, problem};
 use crate::inspect::survey::{best_backup, survey_with};
 use crate::inspect::{component_logs, etcd_binary, recovery_options};
-use crate::journal::{Journal, Operation, Step, Stopped};
-use crate::node::Node;
-use crate::operations::member_plan::plan_of;
-use crate::preflight::checks::{check_others, without_reassurance};
-use crate::preflight::restore_diff::Changes;
+use crate::journal::{Journal, NodeOperation, OperationStep, StoppedComponent};
+use crate::node::LocalNode;
+use crate::operations::member_plan::plan_new_member;
+use crate::preflight::checks::{check_other_members, without_reassurance};
+use crate::preflight::restore_diff::RestoreImpact;
 use etcd_client::MemberClient;
 use etcd_file::membership::StoredMember;
 use host::api_server_health;
 use jiff::Timestamp;
-use platform::control_plane::{Component, Part, StartedBy};
-use restore::{OldMember, RestoreError, Source, Survivor, is_locked, restore, restored_cluster};
+use platform::control_plane::{Component, ComponentInstance, ComponentLauncher};
+use restore::{
+    RestoreError, RestoreSource, StoppedMember, SurvivingMember, is_locked, restore,
+    restored_cluster_id,
+};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use text::escape::counted;
@@ -23,57 +26,60 @@ use text::shell::ShellCommand;
 
 /// How long the kubelet or systemd gets to stop the components. A pod's grace period is 30 s. A
 /// kubelet that has never reached an API server stops no pods.
-const SUPERVISOR_ENDS_WITHIN: Duration = Duration::from_secs(45);
+const SUPERVISOR_STOP_TIMEOUT: Duration = Duration::from_secs(45);
 /// How long all processes must stay gone before the kubelet is trusted not to restart them.
-const SETTLES_WITHIN: Duration = Duration::from_secs(5);
+const SETTLE_PERIOD: Duration = Duration::from_secs(5);
 /// The grace period after SIGTERM.
-const ENDS_WITHIN: Duration = Duration::from_secs(30);
+const SIGTERM_GRACE_PERIOD: Duration = Duration::from_secs(30);
 /// How long a component gets to start and respond.
-const STARTS_WITHIN: Duration = Duration::from_secs(300);
+const START_TIMEOUT: Duration = Duration::from_secs(300);
 /// Returns the start timeout, which tests can override in debug builds.
-fn starts_within() -> Duration {
+fn start_timeout() -> Duration {
     #[cfg(debug_assertions)]
     if let Ok(seconds) = std::env::var("LIFEBOAT_TEST_STARTS_WITHIN_S") {
         return Duration::from_secs(seconds.parse().unwrap_or(1));
     }
-    STARTS_WITHIN
+    START_TIMEOUT
 }
 
 /// A responsive kubelet starts a static pod within this time.
-const KUBELET_ACTS_WITHIN: Duration = Duration::from_secs(30);
-const REPORTS_WAITING_AFTER: Duration = Duration::from_secs(5);
+const KUBELET_REACTION_TIMEOUT: Duration = Duration::from_secs(30);
+const WAIT_NOTICE_DELAY: Duration = Duration::from_secs(5);
 /// How long to wait for the other members of a multi-member restore.
-const OTHERS_START_WITHIN: Duration = Duration::from_secs(3600);
-pub(super) const LOOK_EVERY: Duration = Duration::from_millis(500);
+const PEER_START_TIMEOUT: Duration = Duration::from_secs(3600);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The file that lists all changes, stored with the old member's data.
-const CHANGES: &str = "changes.json";
+const CHANGES_FILE: &str = "changes.json";
 
 /// Runs an operation on this node.
-pub(super) struct Work<'n> {
-    pub(super) node: &'n Node,
+pub(super) struct OperationRunner<'n> {
+    pub(super) node: &'n LocalNode,
     pub(super) journal: Journal,
     pub(super) console: &'n dyn Console,
 }
 
-impl Work<'_> {
+impl OperationRunner<'_> {
     /// Runs steps until the operation finishes or has to wait for the user.
-    pub(super) async fn go_on(&mut self) -> Result<()> {
-        while !matches!(self.journal.next, Step::Continue | Step::Done) {
+    pub(super) async fn run_steps(&mut self) -> Result<()> {
+        while !matches!(
+            self.journal.next,
+            OperationStep::Continue | OperationStep::Done
+        ) {
             self.step(self.journal.next).await?;
-            self.journal.next = self.journal.after_next();
+            self.journal.next = self.journal.following_step();
             self.node.journal_file.write(&self.journal)?;
         }
         Ok(())
     }
 
-    async fn step(&mut self, step: Step) -> Result<()> {
+    async fn step(&mut self, step: OperationStep) -> Result<()> {
         match step {
-            Step::Build => self.build(),
-            Step::Stop => {
-                self.check_others().await?;
+            OperationStep::Build => self.build(),
+            OperationStep::Stop => {
+                self.recheck_peers().await?;
                 self.stop().await
             }
-            Step::MoveAside if self.journal.has_abandoned_member => {
+            OperationStep::MoveAside if self.journal.has_abandoned_member => {
                 if let Some(place) = self.dirs().abandon()? {
                     self.console.report(&format!(
                         "moved the etcd data left by the abandoned operation to {}; delete it \
@@ -83,31 +89,31 @@ impl Work<'_> {
                 }
                 Ok(())
             }
-            Step::MoveAside => {
+            OperationStep::MoveAside => {
                 if self.dirs().has_member() {
                     self.console.report("moving the existing etcd data aside");
                 }
                 Ok(self.dirs().move_aside()?)
             }
-            Step::Compare => self.compare(),
-            Step::Rebuild => self.rebuild(),
-            Step::Place => Ok(self.dirs().place()?),
-            Step::AddMember => self.add_member().await,
-            Step::StartEtcd => self.start_etcd().await,
-            Step::Promote => self.promote().await,
-            Step::StartApiServer => self.start_api_server().await,
-            Step::Continue => self.start_others(),
-            Step::Done => Ok(()),
+            OperationStep::Compare => self.compare(),
+            OperationStep::Rebuild => self.rebuild(),
+            OperationStep::Place => Ok(self.dirs().move_new_into_place()?),
+            OperationStep::AddMember => self.add_member().await,
+            OperationStep::StartEtcd => self.start_etcd().await,
+            OperationStep::Promote => self.promote().await,
+            OperationStep::StartApiServer => self.start_api_server().await,
+            OperationStep::Continue => self.start_controllers(),
+            OperationStep::Done => Ok(()),
         }
     }
 
     /// Rechecks the peers. Another node may have been restored during a prompt or a power outage.
-    pub(super) async fn check_others(&self) -> Result<()> {
+    pub(super) async fn recheck_peers(&self) -> Result<()> {
         match self.journal.operation {
-            Operation::Restore | Operation::RestoreFromDisk => {
+            NodeOperation::Restore | NodeOperation::RestoreFromDisk => {
                 let members = self.members_of_old_cluster();
                 let survey = survey_with(self.node, &members).await;
-                check_others(&survey, &self.journal).map_err(|error| {
+                check_other_members(&survey, &self.journal).map_err(|error| {
                     problem!(
                         "cannot continue the restore: {}\nTo abandon the restore, run \
                          `etcd-lifeboat cluster-restore --rollback`",
@@ -115,7 +121,7 @@ impl Work<'_> {
                     )
                 })
             }
-            Operation::StandDown | Operation::Join => Ok(()),
+            NodeOperation::StandDown | NodeOperation::Join => Ok(()),
         }
     }
 
@@ -126,14 +132,14 @@ impl Work<'_> {
             Some(earlier) => self.node.dirs(earlier),
             None => self.dirs(),
         };
-        let old = OldMember::salvage(&dirs.old_data_dir(), dirs.old_wal_dir().as_deref()).ok();
+        let old = StoppedMember::salvage(&dirs.old_data_dir(), dirs.old_wal_dir().as_deref()).ok();
         let mut members = old
             .and_then(|(old, _)| old.facts.membership)
             .map_or_else(Vec::new, |all| all.members);
         let Some(backup) = self.journal.backup.as_deref() else {
             return members;
         };
-        match Source::open(Path::new(backup)).and_then(|backup| backup.members()) {
+        match RestoreSource::open(Path::new(backup)).and_then(|backup| backup.members()) {
             Ok(of_backup) => members.extend(of_backup),
             // Not fatal: the new member has already been built from the backup.
             Err(error) => self.console.report(&format!(
@@ -145,14 +151,16 @@ impl Work<'_> {
 
     /// Checks that the data directory holds the expected member. Any other would start another
     /// cluster.
-    fn check_place(&self) -> Result<()> {
+    fn check_data_dir(&self) -> Result<()> {
         let data_dir = self.node.data_dir();
-        let found = restored_cluster(data_dir);
+        let found = restored_cluster_id(data_dir);
         match self.journal.operation {
-            Operation::Restore | Operation::RestoreFromDisk if found == self.journal.cluster_id => {
+            NodeOperation::Restore | NodeOperation::RestoreFromDisk
+                if found == self.journal.cluster_id =>
+            {
                 Ok(())
             }
-            Operation::Join if !self.dirs().has_member() => Ok(()),
+            NodeOperation::Join if !self.dirs().has_member() => Ok(()),
             _ => bail!(
                 "refusing to start etcd: {}/member was modified during the {} operation and may \
                  contain the wrong data. To abandon the operation, run `etcd-lifeboat \
@@ -164,7 +172,7 @@ impl Work<'_> {
     }
 
     pub(super) fn dirs(&self) -> MemberDirs {
-        self.node.dirs(&self.journal.own_dir())
+        self.node.dirs(&self.journal.work_dir_name())
     }
 
     fn build(&mut self) -> Result<()> {
@@ -178,11 +186,11 @@ impl Work<'_> {
     }
 
     fn build_from(&mut self, source: &Path, is_raw: bool) -> Result<()> {
-        let plan = plan_of(self.node, &self.journal, source, is_raw)?;
+        let plan = plan_new_member(self.node, &self.journal, source, is_raw)?;
         let monitor = self.console.progress();
         restore(&plan, Timestamp::now(), &*monitor)?;
         monitor.finish();
-        self.dirs().give_new_to_owner()?;
+        self.dirs().apply_owner_and_label()?;
         self.journal.revision = Some(plan.revision());
         self.journal.cluster_id = Some(format!("{:x}", plan.cluster_id));
         Ok(())
@@ -194,7 +202,7 @@ impl Work<'_> {
         dirs.discard_new(false)?;
         let earlier = self.journal.from_earlier.as_deref();
         let from = earlier.map_or_else(|| dirs.clone(), |own| self.node.dirs(own));
-        let database = self.collect(&from).map_err(|error| {
+        let database = self.recover_database(&from).map_err(|error| {
             problem!(
                 "cannot restore from this node's previous data: {error}\nRun `etcd-lifeboat \
                  cluster-restore --rollback`, then run `etcd-lifeboat cluster-restore` to \
@@ -210,20 +218,20 @@ impl Work<'_> {
     }
 
     /// Returns a database with all of the old member's data that the plan promised.
-    fn collect(&self, from: &MemberDirs) -> Result<PathBuf> {
+    fn recover_database(&self, from: &MemberDirs) -> Result<PathBuf> {
         self.console.report("recovering this node's etcd data");
         let (dirs, monitor) = (self.dirs(), self.console.progress());
-        let accepted = recovery_options::accepted(self.node, Some(&self.journal));
+        let accepted = recovery_options::source_check_options(self.node, Some(&self.journal));
         let (data_dir, wal_dir) = (from.old_data_dir(), from.old_wal_dir());
-        let survivor = Survivor::open(&data_dir, wal_dir.as_deref(), accepted, &*monitor)?;
+        let survivor = SurvivingMember::open(&data_dir, wal_dir.as_deref(), accepted, &*monitor)?;
         let (database, revision) = if self.journal.database_only {
             (survivor.database().into(), survivor.revision)
         } else {
             let etcd = || {
-                let provided = etcd_binary::provide(self.node, &dirs.etcd_program());
+                let provided = etcd_binary::locate_or_extract(self.node, &dirs.saved_etcd_binary());
                 provided.map_err(RestoreError::not_replayed)
             };
-            let survived = survivor.collect(&dirs.replay_dir(), &etcd, &*monitor)?;
+            let survived = survivor.replay_wal_tail(&dirs.replay_dir(), &etcd, &*monitor)?;
             (survived.db, survived.revision)
         };
         monitor.finish();
@@ -245,14 +253,14 @@ impl Work<'_> {
         match self.journal.operation {
             // Save the binary in case this node's disk is restored, even after an abandoned
             // restore.
-            Operation::StandDown | Operation::Restore | Operation::RestoreFromDisk => {
-                etcd_binary::keep_if_it_runs(self.node, &self.dirs(), self.console)
+            NodeOperation::StandDown | NodeOperation::Restore | NodeOperation::RestoreFromDisk => {
+                etcd_binary::save_if_running(self.node, &self.dirs(), self.console)
             }
-            Operation::Join => {}
+            NodeOperation::Join => {}
         }
-        let has_kubelet = processes::kubelet_runs();
+        let has_kubelet = processes::is_kubelet_running();
         let mut all = self.journal.stopped.iter();
-        let has_pods = all.any(|all| matches!(all.started_by, StartedBy::Manifest(_)));
+        let has_pods = all.any(|all| matches!(all.started_by, ComponentLauncher::Manifest(_)));
         if has_pods && !has_kubelet {
             self.console.report(
                 "the kubelet is not running on this node; sending SIGTERM directly to the \
@@ -269,12 +277,12 @@ impl Work<'_> {
 
     async fn wait_until_gone(&self, has_kubelet: bool) -> Result<()> {
         let mut all = self.journal.stopped.iter();
-        let has_units = all.any(|all| matches!(all.started_by, StartedBy::Unit(_)));
+        let has_units = all.any(|all| matches!(all.started_by, ComponentLauncher::Unit(_)));
         // The kubelet and systemd stop processes themselves.
         let waits = has_kubelet || has_units;
         let (supervisor_within, settles_within) = match (waits, has_kubelet) {
-            (true, true) => (SUPERVISOR_ENDS_WITHIN, SETTLES_WITHIN),
-            (true, false) => (SUPERVISOR_ENDS_WITHIN, Duration::ZERO),
+            (true, true) => (SUPERVISOR_STOP_TIMEOUT, SETTLE_PERIOD),
+            (true, false) => (SUPERVISOR_STOP_TIMEOUT, Duration::ZERO),
             (false, _) => (Duration::ZERO, Duration::ZERO),
         };
         let started = Instant::now();
@@ -286,7 +294,7 @@ impl Work<'_> {
             let running: Vec<_> = all.filter(|stopped| self.is_running(stopped)).collect();
             let is_locked = is_locked(self.node.data_dir());
             let waited = started.elapsed();
-            let due = supervisor_within + ENDS_WITHIN * signals;
+            let due = supervisor_within + SIGTERM_GRACE_PERIOD * signals;
             if running.is_empty() && !is_locked {
                 // The kubelet may restart a container before it notices that the manifest is gone.
                 let since = *gone_since.get_or_insert_with(Instant::now);
@@ -298,8 +306,8 @@ impl Work<'_> {
                 && !is_locked
             {
                 // The API server waits for watches to end, but can finish nothing without etcd.
-                self.end(only, true)?;
-            } else if !is_told && waited >= REPORTS_WAITING_AFTER {
+                self.terminate(only, true)?;
+            } else if !is_told && waited >= WAIT_NOTICE_DELAY {
                 self.console
                     .report("waiting up to 2 minutes for the components to stop");
                 is_told = true;
@@ -312,7 +320,7 @@ impl Work<'_> {
                             "{name} is still running after {seconds}s; terminating it"
                         ));
                     }
-                    self.end(stopped, signals > 0)?;
+                    self.terminate(stopped, signals > 0)?;
                 }
                 if signals == 0 && has_kubelet && running.iter().any(|all| is_pod(all)) {
                     self.restart_kubelet();
@@ -333,18 +341,18 @@ impl Work<'_> {
             } else {
                 gone_since = None;
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Compares the old member's data, which no longer changes, with the backup.
     fn compare(&self) -> Result<()> {
         let dirs = self.dirs();
-        if !dirs.has_old() {
+        if !dirs.is_old_moved_aside() {
             return Ok(());
         }
         let (old_dir, old_wal) = (dirs.old_data_dir(), dirs.old_wal_dir());
-        match OldMember::read(&old_dir, old_wal.as_deref()) {
+        match StoppedMember::read(&old_dir, old_wal.as_deref()) {
             Ok(old)
                 if self
                     .journal
@@ -374,9 +382,9 @@ impl Work<'_> {
             // Only the new member has the changes from the change log.
             Some(_) => dirs.new_data_dir().join("member/snap/db"),
         };
-        let path = old_dir.join(CHANGES);
+        let path = old_dir.join(CHANGES_FILE);
         let monitor = self.console.progress();
-        match Changes::read(
+        match RestoreImpact::compute(
             &old_dir,
             old_wal.as_deref(),
             &backup,
@@ -384,7 +392,8 @@ impl Work<'_> {
             &*monitor,
         ) {
             Ok(changes) => {
-                self.console.show(Shown::Concerns(&changes.concerns));
+                self.console
+                    .show(ConsoleMessage::Concerns(&changes.concerns));
                 self.console.report(&format!(
                     "wrote the full list of changes to {}",
                     path.display()
@@ -398,20 +407,20 @@ impl Work<'_> {
     }
 
     async fn start_etcd(&self) -> Result<()> {
-        self.check_others().await?;
+        self.recheck_peers().await?;
         // A joining member has a data directory once it has started, so check only before that.
         if !self.node.etcd_can_start() {
-            self.check_place()?;
+            self.check_data_dir()?;
         }
         self.console.report("starting etcd");
         self.start(Component::Etcd)?;
-        let member = self.node.own_member();
-        let is_join = self.journal.operation == Operation::Join;
+        let member = self.node.local_connection();
+        let is_join = self.journal.operation == NodeOperation::Join;
         let started = Instant::now();
         let mut is_reported = false;
         let mut stopped = self.journal.stopped.iter();
         let is_pod = stopped.any(|all| all.component == Component::Etcd && is_pod(all));
-        let mut has_kubelet = is_pod && processes::kubelet_runs();
+        let mut has_kubelet = is_pod && processes::is_kubelet_running();
         loop {
             let last = match MemberClient::connect(&member).await {
                 Err(error) if error.is_wrong_password() => bail!(
@@ -419,7 +428,7 @@ impl Work<'_> {
                      `etcd-lifeboat cluster-restore --resume --user root`"
                 ),
                 Err(error) => error.to_string(),
-                Ok(own) => match self.is_up(&own, is_join).await {
+                Ok(own) => match self.serving_problem(&own, is_join).await {
                     Ok(None) => return Ok(()),
                     Ok(Some(problem)) => problem,
                     Err(RecoveryError::Member(error)) if error.needs_user() => bail!(
@@ -430,18 +439,18 @@ impl Work<'_> {
                 },
             };
             let runs = || self.node.etcd_processes().is_ok_and(|all| !all.is_empty());
-            if has_kubelet && started.elapsed() > KUBELET_ACTS_WITHIN && !runs() {
+            if has_kubelet && started.elapsed() > KUBELET_REACTION_TIMEOUT && !runs() {
                 has_kubelet = false;
                 self.restart_kubelet();
             }
             // etcd responds only once a majority of the members is up.
             let waits_for_others = self.journal.together.is_some() && runs();
             let within = if waits_for_others {
-                OTHERS_START_WITHIN
+                PEER_START_TIMEOUT
             } else {
-                starts_within()
+                start_timeout()
             };
-            if waits_for_others && !is_reported && started.elapsed() > REPORTS_WAITING_AFTER {
+            if waits_for_others && !is_reported && started.elapsed() > WAIT_NOTICE_DELAY {
                 is_reported = true;
                 self.console.report(
                     "waiting for a majority of members to be restored; on each of the other \
@@ -449,9 +458,9 @@ impl Work<'_> {
                 );
             }
             if started.elapsed() > within {
-                let etcd = self.node.etcd().ok();
+                let etcd = self.node.etcd_component().ok();
                 let or_else = match self.journal.operation {
-                    Operation::Join => {
+                    NodeOperation::Join => {
                         "To stop joining the cluster and leave this node's control plane \
                          stopped, run `etcd-lifeboat cluster-restore --rollback`"
                     }
@@ -460,14 +469,14 @@ impl Work<'_> {
                          cluster-restore --rollback` and start a new restore"
                     }
                 };
-                return Err(not_started(etcd, within, &last, or_else));
+                return Err(start_timeout_error(etcd, within, &last, or_else));
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Returns why the local member is not serving, or `None` if it is.
-    async fn is_up(&self, own: &MemberClient, is_join: bool) -> Result<Option<String>> {
+    async fn serving_problem(&self, own: &MemberClient, is_join: bool) -> Result<Option<String>> {
         let status = own.status().await?;
         let cluster_id = format!("{:x}", status.cluster_id);
         if let Some(expected) = &self.journal.cluster_id
@@ -478,11 +487,11 @@ impl Work<'_> {
         if is_join {
             return Ok(None);
         }
-        let Some(revision) = own.agreed_revision().await? else {
+        let Some(revision) = own.linearizable_revision().await? else {
             return Ok(Some("no quorum yet".into()));
         };
         let members: Vec<_> = own.members().await?.iter().map(|peer| peer.id).collect();
-        let removed = own.remove_alarms_of_others(&members).await?;
+        let removed = own.disarm_orphaned_alarms(&members).await?;
         if removed > 0 {
             self.console.report(&format!(
                 "cleared {} raised by former members",
@@ -496,14 +505,14 @@ impl Work<'_> {
     }
 
     async fn start_api_server(&self) -> Result<()> {
-        let Some(connection) = self.node.api_server() else {
+        let Some(connection) = self.node.api_server_connection() else {
             return Ok(());
         };
         self.console.report("starting the API server");
         self.start(Component::KubeApiserver)?;
         let started = Instant::now();
         loop {
-            let last = match api_server_health::readiness(&connection).await {
+            let last = match api_server_health::check_readiness(&connection).await {
                 Ok(None) => {
                     self.console.report("the API server is ready");
                     return Ok(());
@@ -516,17 +525,17 @@ impl Work<'_> {
                 Ok(Some(status)) => format!("/readyz returned HTTP {status}"),
                 Err(error) => error.to_string(),
             };
-            if started.elapsed() > starts_within() {
+            if started.elapsed() > start_timeout() {
                 let server = self.node.control_plane.part(Component::KubeApiserver);
                 let or_else = "If the restored data is unusable, fence this node with \
                      `etcd-lifeboat cluster-restore --stand-down` and start a new restore";
-                return Err(not_started(server, starts_within(), &last, or_else));
+                return Err(start_timeout_error(server, start_timeout(), &last, or_else));
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    pub(super) fn start_others(&self) -> Result<()> {
+    pub(super) fn start_controllers(&self) -> Result<()> {
         self.start(Component::KubeControllerManager)?;
         self.start(Component::KubeScheduler)
     }
@@ -549,8 +558,8 @@ impl Work<'_> {
         }
     }
 
-    fn is_running(&self, stopped: &Stopped) -> bool {
-        let Stopped {
+    fn is_running(&self, stopped: &StoppedComponent) -> bool {
+        let StoppedComponent {
             started_by,
             command,
             ..
@@ -560,31 +569,31 @@ impl Work<'_> {
         found.map_or(true, |pids| !pids.is_empty())
     }
 
-    fn end(&self, stopped: &Stopped, is_killed: bool) -> Result<()> {
-        let Stopped {
+    fn terminate(&self, stopped: &StoppedComponent, is_killed: bool) -> Result<()> {
+        let StoppedComponent {
             started_by,
             command,
             component,
         } = stopped;
-        let ended = self.node.parts.end(started_by, command, is_killed);
-        ended.map_err(failed(format!("cannot stop {}", component.name())))
+        let ended = self.node.parts.terminate(started_by, command, is_killed);
+        ended.map_err(error_context(format!("cannot stop {}", component.name())))
     }
 }
 
 /// Builds the error for a start timeout. `or_else` says what to do if the component never serves.
-fn not_started(
-    part: Option<&Part>,
+fn start_timeout_error(
+    part: Option<&ComponentInstance>,
     within: Duration,
     problem: &str,
     or_else: &str,
 ) -> RecoveryError {
     let name = part.map_or("the component", |part| part.component.name());
     let look = match part.map(|part| &part.started_by) {
-        Some(StartedBy::Unit(unit)) => format!(
+        Some(ComponentLauncher::Unit(unit)) => format!(
             "Check the logs: {}",
             ShellCommand::new("journalctl").option("-u", unit)
         ),
-        _ if processes::kubelet_runs() => {
+        _ if processes::is_kubelet_running() => {
             let logs = ShellCommand::new("crictl logs $(crictl ps -a")
                 .option("--name", name)
                 .flag("-q | head -1)");
@@ -593,7 +602,7 @@ fn not_started(
         _ => "The kubelet is not running on this node; start it with `systemctl start kubelet`"
             .into(),
     };
-    let cause = part.and_then(component_logs::failure_of);
+    let cause = part.and_then(component_logs::last_fatal_error);
     let cause = cause.map_or_else(String::new, |cause| format!(" Last fatal error: {cause}."));
     problem!(
         "{name} is still not ready after {}s: {problem}.{cause}\n{look}\nAfter fixing the \
@@ -602,6 +611,6 @@ fn not_started(
     )
 }
 
-fn is_pod(stopped: &Stopped) -> bool {
-    matches!(stopped.started_by, StartedBy::Manifest(_))
+fn is_pod(stopped: &StoppedComponent) -> bool {
+    matches!(stopped.started_by, ComponentLauncher::Manifest(_))
 }

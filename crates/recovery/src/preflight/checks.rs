@@ -1,31 +1,31 @@
 //! Checks that a restore is safe before anything is changed.
 
-use crate::compatibility::{Quota, above_quota, compare};
+use crate::compatibility::{QuotaFit, check_compatibility, check_quota_fit};
 use crate::control_plane::processes;
 use crate::diagnosis::{MemberState, PeerFacts, PeerState};
-use crate::error::{RecoveryError, Result, bail, failed};
+use crate::error::{RecoveryError, Result, bail, error_context};
 use crate::inspect::cluster_identity;
-use crate::inspect::survey::Survey;
+use crate::inspect::survey::NodeSurvey;
 use crate::journal::Journal;
-use crate::node::Node;
-use disk::regular_file::{read_small, text_of};
+use crate::node::LocalNode;
+use disk::regular_file::{decode_text, read_small};
 use etcd_client::MemberClient;
-use etcd_client::host_of;
-use host::addresses::is_here;
-use host::certificates::{CertificateProblem, has_expired, problem_of};
+use etcd_client::parse_url_host;
+use host::addresses::is_local_endpoint;
+use host::certificates::{CertificateProblem, check_certificate, has_expired};
 use jiff::Timestamp;
-use platform::control_plane::{ControlPlane, StartedBy};
+use platform::control_plane::{ComponentLauncher, ControlPlane};
 use restore::options::ranking::{RecoveryOption, RecoverySource};
-use restore::{OldMember, Source, is_locked};
+use restore::{RestoreSource, StoppedMember, is_locked};
 use std::io;
 use std::path::Path;
 use text::escape::size;
 use text::shell::ShellCommand;
 
 /// Headroom for a WAL replay. WAL segments are 64 MB, and etcd creates new ones.
-const REPLAY_BYTES: u64 = 512 << 20;
+const REPLAY_HEADROOM_BYTES: u64 = 512 << 20;
 /// Headroom for a new member's WAL: two segments at startup, plus its first writes.
-const LOG_BYTES: u64 = 192 << 20;
+const WAL_HEADROOM_BYTES: u64 = 192 << 20;
 
 /// Precedes a list of causes, each of which comes with its own remedy.
 const RESTORE_REFUSED: &str = "cannot restore on this node; no changes were made:\n  - ";
@@ -38,15 +38,15 @@ pub(crate) fn without_reassurance(error: &RecoveryError) -> String {
 }
 
 /// Runs the checks that are common to all operations.
-pub(crate) fn check_node(node: &Node) -> Result<()> {
+pub(crate) fn check_node(node: &LocalNode) -> Result<()> {
     if !rustix::process::geteuid().is_root() {
         bail!(
             "cluster-restore must be run as root because it stops and starts this node's \
          control plane"
         );
     }
-    let etcd = node.etcd()?;
-    if let StartedBy::Unit(unit) = &etcd.started_by {
+    let etcd = node.etcd_component()?;
+    if let ComponentLauncher::Unit(unit) = &etcd.started_by {
         for dir in [Some(node.data_dir()), node.wal_dir().and_then(Path::parent)] {
             // Do not create it: a root-owned directory is useless to a service that has its own
             // user.
@@ -63,7 +63,7 @@ pub(crate) fn check_node(node: &Node) -> Result<()> {
         }
     }
     for url in node.peer_urls() {
-        if !is_here(&url) && !has_own_member(node) {
+        if !is_local_endpoint(&url) && !has_own_member(node) {
             bail!(
                 "{} sets the peer URL of member {} to {url}. That URL does not match any address \
                  of this node or the peer URL recorded in the data directory. Check whether the \
@@ -86,12 +86,12 @@ pub(crate) fn check_node(node: &Node) -> Result<()> {
 
 /// Returns whether etcd runs here with these settings or has run here with these peer URLs. If so,
 /// the URLs belong to this node even if they are DNS names or the addresses of a proxy.
-fn has_own_member(node: &Node) -> bool {
-    let (data_dir, wal_dir) = node.old_data();
+fn has_own_member(node: &LocalNode) -> bool {
+    let (data_dir, wal_dir) = node.old_data_dirs();
     if is_locked(&data_dir) {
         return node.etcd_processes().is_ok_and(|pids| !pids.is_empty());
     }
-    let Ok(old) = OldMember::read(&data_dir, wal_dir.as_deref()) else {
+    let Ok(old) = StoppedMember::read(&data_dir, wal_dir.as_deref()) else {
         return false;
     };
     let members = old
@@ -106,28 +106,38 @@ fn has_own_member(node: &Node) -> bool {
 }
 
 /// Checks that clients and peers will accept this node's certificates. Returns warnings.
-pub(crate) fn check_certificates(node: &Node, now: Timestamp) -> Result<Vec<String>> {
+pub(crate) fn check_certificates(node: &LocalNode, now: Timestamp) -> Result<Vec<String>> {
     let ControlPlane {
         member, api_server, ..
     } = &node.control_plane;
     let mut served = Vec::new();
     let peer_urls = node.peer_urls();
     if let Some(certificate) = &member.certificate {
-        served.push((certificate, host_of(&node.found().endpoint)));
+        served.push((
+            certificate,
+            parse_url_host(&node.discovered_etcd().endpoint),
+        ));
     }
     if let Some(certificate) = &member.peer_certificate {
-        served.extend(peer_urls.iter().map(|url| (certificate, host_of(url))));
+        served.extend(
+            peer_urls
+                .iter()
+                .map(|url| (certificate, parse_url_host(url))),
+        );
     }
     if let Some(server) = api_server
         && let Some(certificate) = &server.certificate
     {
-        served.push((certificate, host_of(&server.url)));
+        served.push((certificate, parse_url_host(&server.url)));
     }
     let seconds = u64::try_from(now.as_second()).unwrap_or_default();
     let (mut refusals, mut warnings) = (Vec::new(), Vec::new());
-    let has_pods = matches!(node.etcd()?.started_by, StartedBy::Manifest(_));
+    let has_pods = matches!(
+        node.etcd_component()?.started_by,
+        ComponentLauncher::Manifest(_)
+    );
     match expired_kubelet_certificate(Path::new("/"), seconds).filter(|_| has_pods) {
-        Some(problem) if processes::kubelet_runs() => warnings.push(problem),
+        Some(problem) if processes::is_kubelet_running() => warnings.push(problem),
         Some(problem) => {
             bail!(
                 "the control plane would not be able to start; no changes were made:\n  - {problem}"
@@ -136,7 +146,7 @@ pub(crate) fn check_certificates(node: &Node, now: Timestamp) -> Result<Vec<Stri
         None => {}
     }
     for (certificate, host) in served {
-        match problem_of(certificate, host, seconds) {
+        match check_certificate(certificate, host, seconds) {
             None => {}
             Some(CertificateProblem::Refused(problem)) => refusals.push(problem),
             Some(CertificateProblem::Unknown(problem)) => warnings.push(problem),
@@ -165,7 +175,7 @@ fn expired_kubelet_certificate(root: &Path, now_seconds: u64) -> Option<String> 
     const MAX_BYTES: u64 = 1 << 20;
     let on_node = |path: &str| root.join(path.trim_start_matches('/'));
     let kubeconfig = read_small(&on_node(KUBECONFIG), MAX_BYTES).ok()?;
-    let is_needed = text_of(kubeconfig).contains(CERTIFICATE) && !on_node(BOOTSTRAP).exists();
+    let is_needed = decode_text(kubeconfig).contains(CERTIFICATE) && !on_node(BOOTSTRAP).exists();
     (is_needed && has_expired(on_node(CERTIFICATE).to_str()?, now_seconds)).then(|| {
         let remove = ShellCommand::new("rm /var/lib/kubelet/pki/kubelet-client*");
         let renew = ShellCommand::new("kubeadm kubeconfig user")
@@ -183,7 +193,7 @@ fn expired_kubelet_certificate(root: &Path, now_seconds: u64) -> Option<String> 
 
 /// Checks that the previous cluster is gone. The journal lists the members that the user has
 /// confirmed are fenced or destroyed.
-pub(crate) fn check_peers(survey: &Survey, journal: &Journal) -> Result<()> {
+pub(crate) fn check_peers(survey: &NodeSurvey, journal: &Journal) -> Result<()> {
     if let MemberState::Quorum { .. } = survey.facts.member {
         bail!(
             "cannot restore: etcd is running on this node and the cluster has quorum; no \
@@ -199,7 +209,7 @@ pub(crate) fn check_peers(survey: &Survey, journal: &Journal) -> Result<()> {
              made. If etcd requires authentication, pass --user"
         );
     }
-    check_others(survey, journal).map_err(failed("cannot restore"))?;
+    check_other_members(survey, journal).map_err(error_context("cannot restore"))?;
     let peers = &survey.facts.peers;
     let known: Vec<_> = peers.iter().map(|peer| peer.name.as_str()).collect();
     if let Some(unknown) = journal
@@ -218,7 +228,7 @@ pub(crate) fn check_peers(survey: &Survey, journal: &Journal) -> Result<()> {
 }
 
 /// Like [`check_peers`], but skips the local member, which may already be in the restored cluster.
-pub(crate) fn check_others(survey: &Survey, journal: &Journal) -> Result<()> {
+pub(crate) fn check_other_members(survey: &NodeSurvey, journal: &Journal) -> Result<()> {
     let peers: Vec<_> = survey
         .facts
         .peers
@@ -226,7 +236,7 @@ pub(crate) fn check_others(survey: &Survey, journal: &Journal) -> Result<()> {
         .filter(|peer| {
             // The peer may have joined the restored cluster while this restore was paused.
             let is_ours = survey.is_member_of(&peer.name, journal.cluster_id.as_deref());
-            !is_ours && !begins_together(survey, journal, peer)
+            !is_ours && !is_co_restored(survey, journal, peer)
         })
         .collect();
     let with = |state| {
@@ -279,8 +289,12 @@ pub(crate) fn check_others(survey: &Survey, journal: &Journal) -> Result<()> {
 
 /// Checks that this member has never run in the cluster that a multi-member restore creates.
 /// Restoring it again would discard writes that it has acknowledged.
-pub(crate) async fn check_not_begun(node: &Node, survey: &Survey, cluster_id: u64) -> Result<()> {
-    let ended = node.journal_file.ended();
+pub(crate) async fn check_not_already_member(
+    node: &LocalNode,
+    survey: &NodeSurvey,
+    cluster_id: u64,
+) -> Result<()> {
+    let ended = node.journal_file.list_archived();
     let id = format!("{cluster_id:x}");
     let has_begun = ended
         .iter()
@@ -291,7 +305,7 @@ pub(crate) async fn check_not_begun(node: &Node, survey: &Survey, cluster_id: u6
         if endpoint.cluster_id != cluster_id {
             continue;
         }
-        let member = MemberClient::connect(&node.member_at(&endpoint.url)).await?;
+        let member = MemberClient::connect(&node.connection_to(&endpoint.url)).await?;
         // A member that has never started has published no client URLs.
         is_known |= member.members().await?.iter().any(|peer| {
             let is_own = peer.peer_urls.iter().any(|url| own_urls.contains(url));
@@ -311,7 +325,7 @@ pub(crate) async fn check_not_begun(node: &Node, survey: &Survey, cluster_id: u6
 }
 
 /// Returns whether `peer` is restored together with this member and is not in another cluster.
-fn begins_together(survey: &Survey, journal: &Journal, peer: &PeerFacts) -> bool {
+fn is_co_restored(survey: &NodeSurvey, journal: &Journal, peer: &PeerFacts) -> bool {
     let is_expected = match peer.state {
         // A member does not report its cluster ID while it waits for the others.
         PeerState::Stopped | PeerState::Answers => true,
@@ -319,12 +333,12 @@ fn begins_together(survey: &Survey, journal: &Journal, peer: &PeerFacts) -> bool
         // The peer may be running behind a network partition.
         PeerState::Unreachable => false,
     };
-    is_expected && journal.begins_with(&peer.name, &peer.urls)
+    is_expected && journal.is_restored_with(&peer.name, &peer.urls)
 }
 
 /// Checks the space and the quota for a restore of this node's own member. Returns a warning.
-pub(crate) fn check_disk(node: &Node, option: &RecoveryOption) -> Result<Option<String>> {
-    let data_dir = node.old_data().0;
+pub(crate) fn check_disk(node: &LocalNode, option: &RecoveryOption) -> Result<Option<String>> {
+    let data_dir = node.old_data_dirs().0;
     if option.source == RecoverySource::Database {
         check_space_for_member(node, db_bytes(&data_dir))?;
     } else {
@@ -338,29 +352,32 @@ fn db_bytes(data_dir: &Path) -> u64 {
 }
 
 /// Checks that a database of this size fits the quota. Returns a warning if it is nearly full.
-fn check_quota(node: &Node, db_bytes: u64) -> Result<Option<String>> {
+fn check_quota(node: &LocalNode, db_bytes: u64) -> Result<Option<String>> {
     let quota = node.control_plane.member.quota_backend_bytes.as_deref();
-    match above_quota(db_bytes, quota) {
-        Quota::Fits => Ok(None),
-        Quota::NearlyFull(text) => Ok(Some(text)),
-        Quota::Above(text) => bail!("{RESTORE_REFUSED}{text}"),
+    match check_quota_fit(db_bytes, quota) {
+        QuotaFit::Fits => Ok(None),
+        QuotaFit::NearlyFull(text) => Ok(Some(text)),
+        QuotaFit::Above(text) => bail!("{RESTORE_REFUSED}{text}"),
     }
 }
 
 /// Checks for space for the new member and for a copy of `data_dir` in which to replay the WAL.
-pub(crate) fn check_space_for_replay(node: &Node, data_dir: &Path) -> Result<()> {
+pub(crate) fn check_space_for_replay(node: &LocalNode, data_dir: &Path) -> Result<()> {
     let needed_bytes = db_bytes(data_dir)
         .saturating_mul(2)
-        .saturating_add(REPLAY_BYTES);
+        .saturating_add(REPLAY_HEADROOM_BYTES);
     check_space(node.data_dir(), needed_bytes)
 }
 
 /// Checks for space to build and start a new member alongside the old one.
-pub(crate) fn check_space_for_member(node: &Node, member_bytes: u64) -> Result<()> {
+pub(crate) fn check_space_for_member(node: &LocalNode, member_bytes: u64) -> Result<()> {
     if let Some(wal_dir) = node.wal_dir() {
-        check_space(wal_dir, LOG_BYTES)?;
+        check_space(wal_dir, WAL_HEADROOM_BYTES)?;
     }
-    check_space(node.data_dir(), member_bytes.saturating_add(LOG_BYTES))
+    check_space(
+        node.data_dir(),
+        member_bytes.saturating_add(WAL_HEADROOM_BYTES),
+    )
 }
 
 fn check_space(dir: &Path, needed_bytes: u64) -> Result<()> {
@@ -369,7 +386,7 @@ fn check_space(dir: &Path, needed_bytes: u64) -> Result<()> {
     let place = existing.next().unwrap_or(dir);
     let space = rustix::fs::statvfs(place)
         .map_err(io::Error::from)
-        .map_err(failed("cannot determine free space"))?;
+        .map_err(error_context("cannot determine free space"))?;
     let free_bytes = space.f_bavail.saturating_mul(space.f_frsize);
     if needed_bytes > free_bytes {
         bail!(
@@ -386,14 +403,14 @@ fn check_space(dir: &Path, needed_bytes: u64) -> Result<()> {
 
 /// Checks that the backup is compatible with this node. Returns warnings.
 pub(crate) async fn check_backup(
-    node: &Node,
-    survey: &Survey,
-    source: &Source,
+    node: &LocalNode,
+    survey: &NodeSurvey,
+    source: &RestoreSource,
     now: Timestamp,
 ) -> Result<Vec<String>> {
-    let misfits = compare(
-        &cluster_identity::of_node(node, &survey.facts.member, survey.old.as_ref()).await,
-        &cluster_identity::of_backup(node, source, true)?,
+    let misfits = check_compatibility(
+        &cluster_identity::node_fingerprint(node, &survey.facts.member, survey.old.as_ref()).await,
+        &cluster_identity::backup_fingerprint(node, source, true)?,
     );
     let mut refusals = misfits.refusals;
     let mut warnings = misfits.warnings;
@@ -441,10 +458,10 @@ pub(crate) async fn check_backup(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use test_support::pki::{CertificateAuthority, Subject};
+    use test_support::pki::{CertificateAuthority, CertificateSubject};
 
     #[test]
-    fn an_expired_kubelet_certificate_matters_only_if_the_kubelet_depends_on_it() {
+    fn expired_kubelet_certificate_matters_only_if_used() {
         const NOW: u64 = 1_800_000_000;
         const YEAR_4100: u64 = 67_200_000_000;
         let root = tempfile::tempdir().unwrap();
@@ -453,7 +470,7 @@ mod tests {
             std::fs::create_dir_all(path.parent().unwrap()).unwrap();
             std::fs::write(path, text).unwrap();
         };
-        let (certificate, key) = CertificateAuthority::new().issue(Subject {
+        let (certificate, key) = CertificateAuthority::new().issue(CertificateSubject {
             name: "system:node:node1",
             organization: Some("system:nodes"),
             hosts: &[],

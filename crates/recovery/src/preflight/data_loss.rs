@@ -1,64 +1,68 @@
 //! Shows the data that a restore will lose, before the user confirms it.
 
-use crate::console::{Console, Shown};
-use crate::diagnosis::DiskState;
+use crate::console::{Console, ConsoleMessage};
+use crate::diagnosis::DataDirState;
 use crate::error::Result;
-use crate::node::Node;
-use crate::preflight::restore_diff::Changes;
+use crate::node::LocalNode;
+use crate::preflight::restore_diff::RestoreImpact;
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
-use kubernetes_objects::loss_text;
+use kubernetes_objects::describe_loss;
 use repository::change_log::taken_at;
-use restore::new_cluster::revision_bump::MARGIN;
-use restore::{Source, in_both_zones, temporary_snapshot};
+use restore::new_cluster::revision_bump::MIN_AUTO_BUMP;
+use restore::{RestoreSource, format_utc_and_local, temporary_snapshot};
 use std::path::{Path, PathBuf};
 use text::shell::ShellCommand;
 
-const DATABASE: &str = "member/snap/db";
+const DATABASE_PATH: &str = "member/snap/db";
 
 /// Shows what is lost if `source` replaces this node's data. `at` is the restored point in time, if
 /// it is later than the backup.
 pub(crate) fn show(
-    node: &Node,
-    disk: &DiskState,
-    source: &Source,
+    node: &LocalNode,
+    disk: &DataDirState,
+    source: &RestoreSource,
     at: Option<Timestamp>,
     is_plan: bool,
     console: &dyn Console,
 ) {
-    let (data_dir, wal_dir) = node.old_data();
-    let database = data_dir.join(DATABASE);
+    let (data_dir, wal_dir) = node.old_data_dirs();
+    let database = data_dir.join(DATABASE_PATH);
     let (old, wal) = match disk {
-        DiskState::Readable { .. } => (data_dir, wal_dir),
+        DataDirState::Readable { .. } => (data_dir, wal_dir),
         // The database is safe to read, because it does not change without quorum.
-        DiskState::InUse => (database.clone(), None),
-        DiskState::Missing | DiskState::Damaged { .. } => {
-            console.print(&since_text(at.or_else(|| moment_of(source)), None, None));
+        DataDirState::InUse => (database.clone(), None),
+        DataDirState::Missing | DataDirState::Damaged { .. } => {
+            console.print(&loss_summary(
+                at.or_else(|| backup_time(source)),
+                None,
+                None,
+            ));
             return;
         }
     };
     // Comparing a later point in time means writing a whole database, so only a dry run does it.
     if source.point.is_some() && !is_plan {
-        console.print(&since_text(at, written_at(&database), None));
+        console.print(&loss_summary(at, modified_at(&database), None));
         console.report("to see which objects will change, rerun with --dry-run");
         return;
     }
     let changes = compare(&old, wal.as_deref(), source, console);
-    let text = since_text(
-        at.or_else(|| moment_of(source)),
-        written_at(&database),
+    let text = loss_summary(
+        at.or_else(|| backup_time(source)),
+        modified_at(&database),
         changes.as_ref().ok(),
     );
     console.print(&text);
     match changes {
         Ok(changes) => {
-            console.print(&worst_text(
+            console.print(&top_losses_text(
                 &changes,
-                &command(&old, wal.as_deref(), source),
+                &diff_command(&old, wal.as_deref(), source),
             ));
             // A real restore shows the concerns later, when the user can inspect the cluster.
             if is_plan {
-                console.show(Shown::Concerns(&changes.concerns));
+                console.show(ConsoleMessage::Concerns(&changes.concerns));
             }
         }
         Err(error) => console.report(&format!(
@@ -70,31 +74,31 @@ pub(crate) fn show(
 fn compare(
     old: &Path,
     wal: Option<&Path>,
-    source: &Source,
+    source: &RestoreSource,
     console: &dyn Console,
-) -> Result<Changes> {
+) -> Result<RestoreImpact> {
     let monitor = console.progress();
     let later = match source.point {
         None => None,
         Some(_) => Some(temporary_snapshot(source, &*monitor)?),
     };
     let new = later.as_ref().map_or(&source.path, |later| &later.path);
-    Changes::read(old, wal, new, None, &*monitor)
+    RestoreImpact::compute(old, wal, new, None, &*monitor)
 }
 
-fn moment_of(source: &Source) -> Option<Timestamp> {
+fn backup_time(source: &RestoreSource) -> Option<Timestamp> {
     source.record.as_ref().map(taken_at)
 }
 
-fn written_at(database: &Path) -> Option<Timestamp> {
+fn modified_at(database: &Path) -> Option<Timestamp> {
     let modified = database.metadata().ok()?.modified().ok()?;
     Timestamp::try_from(modified).ok()
 }
 
-fn since_text(
+fn loss_summary(
     since: Option<Timestamp>,
     until: Option<Timestamp>,
-    changes: Option<&Changes>,
+    changes: Option<&RestoreImpact>,
 ) -> String {
     match changes.map(|changes| changes.revisions) {
         Some(0) => return "\nNone of this node's data will be lost.\n".into(),
@@ -109,7 +113,7 @@ fn since_text(
     }
     let moment = since.map_or_else(
         || "this snapshot was taken".into(),
-        |since| in_both_zones(since, &TimeZone::system()),
+        |since| format_utc_and_local(since, &TimeZone::system()),
     );
     let time = since
         .zip(until)
@@ -122,25 +126,25 @@ fn since_text(
     let count = match changes.map(|changes| changes.revisions) {
         None => "all changes".into(),
         // After an earlier revision bump, the difference is not a number of changes.
-        Some(MARGIN..) => "all changes".into(),
+        Some(MIN_AUTO_BUMP..) => "all changes".into(),
         Some(1) => "1 change".into(),
         Some(count) => format!("{count} changes"),
     };
     format!("\nYou will lose {count} made since {moment}{time}.\n")
 }
 
-fn worst_text(changes: &Changes, command: &str) -> String {
+fn top_losses_text(changes: &RestoreImpact, command: &str) -> String {
     let mut text = String::new();
     // If the old data has a lower revision, it is unknown which side is newer.
     let worst = changes.worst.iter().filter(|_| changes.revisions > 0);
     for (change, name) in worst {
-        text += &format!("  {name}: {}\n", loss_text(*change));
+        text += &format!("  {name}: {}\n", describe_loss(*change));
     }
     format!("{text}To review all differences before you continue, run: {command}\n")
 }
 
 /// Returns the `diff` command that shows all changes.
-fn command(old: &Path, wal: Option<&Path>, source: &Source) -> String {
+fn diff_command(old: &Path, wal: Option<&Path>, source: &RestoreSource) -> String {
     let backup = match &source.record {
         // Pass the backup directory, so that `diff` can roll forward with the change log.
         Some(_) => source

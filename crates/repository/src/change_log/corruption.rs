@@ -5,11 +5,11 @@
 
 use super::error::ChangeLogError;
 use super::events::ChangeLogEvent;
-use super::writer::Writer;
+use super::writer::ChangeLogWriter;
 use change_log::{Segment, SegmentError, SegmentName};
-use disk::direct_read::DeviceFile;
+use disk::direct_read::UncachedFile;
 use disk::durable_file;
-use disk::regular_file::OpenError;
+use disk::regular_file::FileOpenError;
 use etcd_file::ReadAt;
 use jiff::{SignedDuration, Timestamp};
 use rustix::io::Errno;
@@ -17,11 +17,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 /// The number of other segments to probe in order to tell whether the disk works at all.
-const ASKED: usize = 3;
+const PROBED_SEGMENTS: usize = 3;
 /// The suffix of a quarantined segment, followed by the Unix time of its quarantine.
-const ASIDE: &str = ".unreadable-";
+const QUARANTINE_SUFFIX: &str = ".unreadable-";
 /// Network disk paths and controllers recover within minutes.
-const ASIDE_FOR: SignedDuration = SignedDuration::from_hours(1);
+const QUARANTINE_PERIOD: SignedDuration = SignedDuration::from_hours(1);
 
 /// Returns whether an error indicates lost data. A bad sector is `EIO` or `ENODATA` (Linux:
 /// `block/blk-core.c`, `blk_errors`). A checksum mismatch is `EIO` on btrfs, and `EBADMSG` or
@@ -35,33 +35,33 @@ fn is_bad_sector(error: &io::Error) -> bool {
 
 /// Segments that cannot be removed or read. Maintenance continues without them.
 #[derive(Default)]
-pub(super) struct Stuck {
+pub(super) struct StuckSegments {
     pub(super) names: Vec<SegmentName>,
     /// The first problem.
     problem: Option<ChangeLogError>,
 }
 
-impl Stuck {
+impl StuckSegments {
     pub(super) fn add(&mut self, name: SegmentName, problem: ChangeLogError) {
         self.names.push(name);
         self.problem.get_or_insert(problem);
     }
 
-    pub(super) fn reported(self) -> Result<(), ChangeLogError> {
+    pub(super) fn into_result(self) -> Result<(), ChangeLogError> {
         self.problem.map_or(Ok(()), Err)
     }
 }
 
-struct Aside {
+struct QuarantinedSegment {
     path: PathBuf,
     name: SegmentName,
     since: Timestamp,
 }
 
-impl Aside {
-    fn of(path: PathBuf) -> Option<Self> {
-        let (name, second) = path.file_name()?.to_str()?.rsplit_once(ASIDE)?;
-        Some(Aside {
+impl QuarantinedSegment {
+    fn from_path(path: PathBuf) -> Option<Self> {
+        let (name, second) = path.file_name()?.to_str()?.rsplit_once(QUARANTINE_SUFFIX)?;
+        Some(QuarantinedSegment {
             name: name.parse().ok()?,
             since: Timestamp::from_second(second.parse().ok()?).ok()?,
             path,
@@ -69,7 +69,7 @@ impl Aside {
     }
 }
 
-impl Writer {
+impl ChangeLogWriter {
     /// Opens a segment. If it is corrupt, quarantines it and returns `None`.
     pub(super) fn open(
         &self,
@@ -77,7 +77,7 @@ impl Writer {
     ) -> Result<Option<Segment<'static>>, ChangeLogError> {
         match self.log.segment(name) {
             Ok(segment) => Ok(Some(segment)),
-            Err(ChangeLogError::Segment { source, .. }) => match self.set_aside(name, source) {
+            Err(ChangeLogError::Segment { source, .. }) => match self.quarantine(name, source) {
                 Err(error @ ChangeLogError::Segment { .. }) => Err(error),
                 // If it cannot be renamed, `tidy` reports that.
                 _ => Ok(None),
@@ -88,20 +88,23 @@ impl Writer {
 
     /// Quarantines a corrupt segment and reports that. Fails without touching it if the fault lies
     /// elsewhere, or if a newer version of etcd-lifeboat could read it.
-    pub(super) fn set_aside(
+    pub(super) fn quarantine(
         &self,
         name: &SegmentName,
         problem: SegmentError,
     ) -> Result<(), ChangeLogError> {
         let segment = name.to_string();
-        if !self.is_damage(name, &problem) {
+        if !self.is_corruption(name, &problem) {
             return Err(ChangeLogError::Segment {
                 name: segment,
                 source: problem,
             });
         }
         let path = self.path(&segment);
-        let aside = self.path(&format!("{segment}{ASIDE}{}", self.now.as_second()));
+        let aside = self.path(&format!(
+            "{segment}{QUARANTINE_SUFFIX}{}",
+            self.now.as_second()
+        ));
         let renamed = durable_file::rename(&path, &aside);
         renamed.map_err(ChangeLogError::io("rename", &path))?;
         let problem = problem.to_string();
@@ -111,7 +114,7 @@ impl Writer {
     }
 
     /// Returns whether the fault lies in this segment, not in the whole disk or in etcd-lifeboat.
-    fn is_damage(&self, name: &SegmentName, problem: &SegmentError) -> bool {
+    fn is_corruption(&self, name: &SegmentName, problem: &SegmentError) -> bool {
         match problem {
             SegmentError::Damaged(_) => true,
             SegmentError::Read(error) => is_bad_sector(error) && self.can_read_others(name),
@@ -120,13 +123,13 @@ impl Writer {
     }
 
     fn can_read_others(&self, name: &SegmentName) -> bool {
-        let Ok(stored) = self.log.stored() else {
+        let Ok(stored) = self.log.list_segments() else {
             return false;
         };
         let others = stored.iter().rev().filter(|one| one.name != *name);
-        let mut others = others.take(ASKED).peekable();
+        let mut others = others.take(PROBED_SEGMENTS).peekable();
         let is_readable = |name: &SegmentName| {
-            let file = DeviceFile::open(&self.path(&name.to_string())).ok()?;
+            let file = UncachedFile::open(&self.path(&name.to_string())).ok()?;
             let last = file.size_bytes.checked_sub(1)?;
             file.read_exact_at(&mut [0], last).ok()
         };
@@ -135,18 +138,25 @@ impl Writer {
 
     /// Rereads segments whose quarantine has ended, reinstating readable ones and deleting the
     /// rest.
-    pub(super) fn look_at_aside(&self, stuck: &mut Stuck) -> Result<(), ChangeLogError> {
+    pub(super) fn recheck_quarantined(
+        &self,
+        stuck: &mut StuckSegments,
+    ) -> Result<(), ChangeLogError> {
         let dir = self.log.dir();
         let entries = std::fs::read_dir(dir).map_err(ChangeLogError::io("list", dir))?;
-        let all = entries.flatten().filter_map(|one| Aside::of(one.path()));
+        let all = entries
+            .flatten()
+            .filter_map(|one| QuarantinedSegment::from_path(one.path()));
         // Use the absolute value, so that setting the clock back cannot extend a quarantine
         // forever.
-        let is_due = |one: &Aside| self.now.duration_since(one.since).abs() >= ASIDE_FOR;
+        let is_due = |one: &QuarantinedSegment| {
+            self.now.duration_since(one.since).abs() >= QUARANTINE_PERIOD
+        };
         for one in all.filter(is_due) {
             if stuck.names.contains(&one.name) {
                 continue;
             }
-            if let Err(problem) = self.look_at(&one) {
+            if let Err(problem) = self.recheck_segment(&one) {
                 if self.monitor.advance(0).is_break() {
                     return Err(ChangeLogError::Stopped);
                 }
@@ -156,7 +166,10 @@ impl Writer {
         Ok(())
     }
 
-    fn look_at(&self, Aside { path, name, .. }: &Aside) -> Result<(), ChangeLogError> {
+    fn recheck_segment(
+        &self,
+        QuarantinedSegment { path, name, .. }: &QuarantinedSegment,
+    ) -> Result<(), ChangeLogError> {
         let segment = name.to_string();
         match self.read_all(path, name) {
             Ok(()) => {
@@ -165,7 +178,7 @@ impl Writer {
                 self.log.report(ChangeLogEvent::Readable { segment });
                 Ok(())
             }
-            Err(problem) if self.is_damage(name, &problem) => {
+            Err(problem) if self.is_corruption(name, &problem) => {
                 self.remove(path)?;
                 let problem = problem.to_string();
                 self.log.report(ChangeLogEvent::Lost { segment, problem });
@@ -180,8 +193,8 @@ impl Writer {
 
     /// Reads a whole segment, bypassing the page cache.
     fn read_all(&self, path: &Path, name: &SegmentName) -> Result<(), SegmentError> {
-        let file = DeviceFile::open(path).map_err(|error| match error {
-            OpenError::Open { source, .. } => source,
+        let file = UncachedFile::open(path).map_err(|error| match error {
+            FileOpenError::Open { source, .. } => source,
             error => io::Error::other(error),
         })?;
         let segment = Segment::open(name, Box::new(file))?;

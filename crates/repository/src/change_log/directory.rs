@@ -4,10 +4,10 @@
 use super::error::ChangeLogError;
 use super::events::{ChangeLogEvent, Listener};
 use crate::directory::{Repository, lock_file};
-use change_log::compaction::{Stored, without_replaced};
-use change_log::key_index::{Places, Table};
-use change_log::{History, IncarnationId, Segment, SegmentError, SegmentName};
-use disk::regular_file::{LocalFile, OpenError};
+use change_log::compaction::{StoredSegment, split_off_replaced};
+use change_log::key_index::{KeyIndex, KeyIndexTable};
+use change_log::{IncarnationId, LogHistory, Segment, SegmentError, SegmentName};
+use disk::regular_file::{FileOpenError, RegularFile};
 use jiff::Timestamp;
 use std::fs::File;
 use std::io;
@@ -16,8 +16,8 @@ use std::sync::Arc;
 
 const DIR: &str = ".changes";
 const LOCK_FILE: &str = ".lock";
-pub(super) const PLACES: &str = "places";
-pub(super) const RECENT_PLACES: &str = "places.recent";
+pub(super) const KEY_INDEX_FILE: &str = "places";
+pub(super) const RECENT_KEY_INDEX_FILE: &str = "places.recent";
 
 /// The change log of a repository.
 #[derive(Debug, Clone)]
@@ -30,7 +30,7 @@ pub struct ChangeLog {
 
 /// The time span that the log covers for the newest incarnation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Reach {
+pub struct ChangeLogCoverage {
     pub since: Timestamp,
     pub until: Timestamp,
     /// The number of gaps within the span.
@@ -41,7 +41,7 @@ pub struct Reach {
 
 impl ChangeLog {
     #[must_use]
-    pub fn of(repository: &Repository) -> Self {
+    pub fn for_repository(repository: &Repository) -> Self {
         ChangeLog {
             dir: repository.root().join(DIR),
             left_out: None,
@@ -51,12 +51,12 @@ impl ChangeLog {
 
     /// Excludes these key prefixes from new segments, and from existing ones when they are merged.
     #[must_use]
-    pub fn without(self, left_out: Option<Vec<String>>) -> Self {
+    pub fn with_excluded_prefixes(self, left_out: Option<Vec<String>>) -> Self {
         ChangeLog { left_out, ..self }
     }
 
     #[must_use]
-    pub fn reporting_to(self, listener: Arc<dyn Fn(ChangeLogEvent) + Send + Sync>) -> Self {
+    pub fn with_listener(self, listener: Arc<dyn Fn(ChangeLogEvent) + Send + Sync>) -> Self {
         ChangeLog {
             listener: Some(Listener(listener)),
             ..self
@@ -82,11 +82,11 @@ impl ChangeLog {
     }
 
     /// Returns the segments in order, except superseded ones. A missing directory counts as empty.
-    pub fn stored(&self) -> Result<Vec<Stored>, ChangeLogError> {
-        Ok(without_replaced(self.all()?).0)
+    pub fn list_segments(&self) -> Result<Vec<StoredSegment>, ChangeLogError> {
+        Ok(split_off_replaced(self.list_all_segments()?).0)
     }
 
-    pub(super) fn all(&self) -> Result<Vec<Stored>, ChangeLogError> {
+    pub(super) fn list_all_segments(&self) -> Result<Vec<StoredSegment>, ChangeLogError> {
         let failed = || ChangeLogError::io("list", &self.dir);
         let entries = match std::fs::read_dir(&self.dir) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -102,15 +102,15 @@ impl ChangeLog {
             // The segment may have been removed concurrently.
             if let Ok(metadata) = entry.metadata() {
                 let bytes = metadata.len();
-                all.push(Stored { name, bytes });
+                all.push(StoredSegment { name, bytes });
             }
         }
         Ok(all)
     }
 
     /// Returns the time span that the log covers, or `None` if it is empty.
-    pub fn reach(&self) -> Result<Option<Reach>, ChangeLogError> {
-        let stored = self.stored()?;
+    pub fn coverage(&self) -> Result<Option<ChangeLogCoverage>, ChangeLogError> {
+        let stored = self.list_segments()?;
         let Some(newest) = stored.last().map(|one| one.name) else {
             return Ok(None);
         };
@@ -121,7 +121,7 @@ impl ChangeLog {
             .collect();
         let follow = of_life.iter().zip(of_life.iter().skip(1));
         let gaps = follow.filter(|(one, next)| !one.is_followed_by(next));
-        Ok(Some(Reach {
+        Ok(Some(ChangeLogCoverage {
             since: of_life.first().map_or(newest.since, |name| name.since),
             until: newest.until,
             gaps: gaps.count() as u64,
@@ -131,9 +131,9 @@ impl ChangeLog {
 
     pub fn segment(&self, name: &SegmentName) -> Result<Segment<'static>, ChangeLogError> {
         let path = self.dir.join(name.to_string());
-        let opened = LocalFile::open(&path).map_err(|error| {
+        let opened = RegularFile::open(&path).map_err(|error| {
             SegmentError::Read(match error {
-                OpenError::Open { source, .. } => source,
+                FileOpenError::Open { source, .. } => source,
                 error => io::Error::other(error),
             })
         });
@@ -153,8 +153,8 @@ impl ChangeLog {
         })
     }
 
-    pub fn life(&self, number: u64) -> Result<Option<IncarnationId>, ChangeLogError> {
-        let mut lives = self.stored()?.into_iter().map(|one| one.name.life);
+    pub fn find_incarnation(&self, number: u64) -> Result<Option<IncarnationId>, ChangeLogError> {
+        let mut lives = self.list_segments()?.into_iter().map(|one| one.name.life);
         Ok(lives.find(|life| life.number == number))
     }
 
@@ -163,31 +163,31 @@ impl ChangeLog {
     pub fn history(
         &self,
         life: Option<IncarnationId>,
-    ) -> Result<(History<'static>, Vec<ChangeLogError>), ChangeLogError> {
-        let stored = self.stored()?;
+    ) -> Result<(LogHistory<'static>, Vec<ChangeLogError>), ChangeLogError> {
+        let stored = self.list_segments()?;
         let life = life.or(stored.last().map(|one| one.name.life));
         let names = stored.iter().map(|one| &one.name);
-        Ok(self.history_of(names.filter(|name| Some(name.life) == life)))
+        Ok(self.history_from_segments(names.filter(|name| Some(name.life) == life)))
     }
 
     /// Like [`history`](Self::history), but for the given segments.
-    pub fn history_of<'n>(
+    pub fn history_from_segments<'n>(
         &self,
         names: impl Iterator<Item = &'n SegmentName>,
-    ) -> (History<'static>, Vec<ChangeLogError>) {
+    ) -> (LogHistory<'static>, Vec<ChangeLogError>) {
         let mut problems = Vec::new();
         let opened = names.map(|name| self.segment(name));
         let segments = opened.filter_map(|one| one.map_err(|problem| problems.push(problem)).ok());
-        (History::of(segments), problems)
+        (LogHistory::new(segments), problems)
     }
 
     /// Opens the index of each key's newest record, if it is available.
     #[must_use]
-    pub fn places(&self) -> Option<Places<'static>> {
+    pub fn key_index(&self) -> Option<KeyIndex<'static>> {
         let table = |name: &str| {
-            let file = LocalFile::open(&self.dir.join(name)).ok()?;
-            Table::open(Box::new(file)).ok()
+            let file = RegularFile::open(&self.dir.join(name)).ok()?;
+            KeyIndexTable::open(Box::new(file)).ok()
         };
-        Places::open(table(PLACES)?, table(RECENT_PLACES)).ok()
+        KeyIndex::open(table(KEY_INDEX_FILE)?, table(RECENT_KEY_INDEX_FILE)).ok()
     }
 }

@@ -5,9 +5,9 @@
 
 use super::directory::ChangeLog;
 use super::error::ChangeLogError;
-use crate::directory::Space;
-use change_log::compaction::Stored;
-use change_log::{Limits, limit_now};
+use crate::directory::FilesystemSpace;
+use change_log::compaction::StoredSegment;
+use change_log::{DailyDiskLimits, budget_for_free_space};
 use disk::durable_file;
 use disk::regular_file::read_small;
 use jiff::Timestamp;
@@ -19,46 +19,46 @@ const MAX_LIMITS_BYTES: u64 = 1 << 12;
 const MIN_NEW_BYTES: u64 = 64 << 20;
 /// New files may use the free space divided by this, including the reserve, which exists for
 /// shortages.
-const PART_OF_FREE: u64 = 2;
+const FREE_SPACE_DIVISOR: u64 = 2;
 
-pub(super) struct Share {
-    limits: Limits,
+pub(super) struct DiskBudget {
+    limits: DailyDiskLimits,
     /// The limit for all segments, based on the free space at `at`.
     now_bytes: u64,
     at: Timestamp,
     reserve_bytes: Option<u64>,
 }
 
-struct Free {
+struct FreeSpace {
     bytes: u64,
     above_reserve_bytes: u64,
 }
 
-impl Free {
-    fn of(log: &ChangeLog, reserve_bytes: Option<u64>) -> Result<Self, ChangeLogError> {
-        let space = Space::at(log.dir()).map_err(io::Error::other);
+impl FreeSpace {
+    fn measure(log: &ChangeLog, reserve_bytes: Option<u64>) -> Result<Self, ChangeLogError> {
+        let space = FilesystemSpace::measure(log.dir()).map_err(io::Error::other);
         let space = space.map_err(ChangeLogError::io("check the free space in", log.dir()))?;
         let reserve_bytes = space.reserve_bytes(reserve_bytes);
-        Ok(Free {
+        Ok(FreeSpace {
             bytes: space.free_bytes,
             above_reserve_bytes: space.free_bytes.saturating_sub(reserve_bytes),
         })
     }
 }
 
-impl Share {
-    pub(super) fn of(
+impl DiskBudget {
+    pub(super) fn load(
         log: &ChangeLog,
         reserve_bytes: Option<u64>,
         at: Timestamp,
     ) -> Result<Self, ChangeLogError> {
-        let own_bytes: u64 = log.all()?.iter().map(|one| one.bytes).sum();
-        let free = Free::of(log, reserve_bytes)?;
+        let own_bytes: u64 = log.list_all_segments()?.iter().map(|one| one.bytes).sum();
+        let free = FreeSpace::measure(log, reserve_bytes)?;
         let known = read_small(&log.dir().join(LIMITS_FILE), MAX_LIMITS_BYTES).ok();
         let known = known.and_then(|json| serde_json::from_slice(&json).ok());
-        Ok(Share {
-            limits: known.unwrap_or_else(|| Limits::first(own_bytes)),
-            now_bytes: limit_now(free.above_reserve_bytes, own_bytes),
+        Ok(DiskBudget {
+            limits: known.unwrap_or_else(|| DailyDiskLimits::new(own_bytes)),
+            now_bytes: budget_for_free_space(free.above_reserve_bytes, own_bytes),
             at,
             reserve_bytes,
         })
@@ -71,23 +71,23 @@ impl Share {
 
     /// Returns how much a merge may write before its inputs are removed.
     pub(super) fn for_merge_bytes(&self, log: &ChangeLog) -> Result<u64, ChangeLogError> {
-        Ok(Free::of(log, self.reserve_bytes)?.above_reserve_bytes)
+        Ok(FreeSpace::measure(log, self.reserve_bytes)?.above_reserve_bytes)
     }
 
     /// Returns how much the key index may use. Its size depends on the number of keys.
-    pub(super) fn for_places_bytes(&self, log: &ChangeLog) -> Result<u64, ChangeLogError> {
-        Ok(Free::of(log, self.reserve_bytes)?.bytes / PART_OF_FREE)
+    pub(super) fn for_key_index_bytes(&self, log: &ChangeLog) -> Result<u64, ChangeLogError> {
+        Ok(FreeSpace::measure(log, self.reserve_bytes)?.bytes / FREE_SPACE_DIVISOR)
     }
 
     /// Returns how much new segments may use.
     pub(super) fn for_new_bytes(&self, log: &ChangeLog) -> Result<u64, ChangeLogError> {
         let max_bytes = self.max_bytes().saturating_add(MIN_NEW_BYTES);
-        Ok(max_bytes.min(self.for_places_bytes(log)?))
+        Ok(max_bytes.min(self.for_key_index_bytes(log)?))
     }
 
     /// Persists the current free space measurement.
-    pub(super) fn keep(&self, log: &ChangeLog) {
-        let seen = self.limits.seen(self.at, self.now_bytes);
+    pub(super) fn save(&self, log: &ChangeLog) {
+        let seen = self.limits.with_sample(self.at, self.now_bytes);
         if seen != self.limits
             && let Ok(json) = serde_json::to_vec(&seen)
         {
@@ -99,7 +99,7 @@ impl Share {
 
 /// The result of removing segments to free space for a backup.
 #[derive(Debug, Default)]
-pub struct Freed {
+pub struct ReclaimedSpace {
     pub bytes: u64,
     /// The new start of the log, or `None` if nothing was removed.
     pub since: Option<Timestamp>,
@@ -109,8 +109,8 @@ pub struct Freed {
 
 impl ChangeLog {
     /// Returns all segments except the newest, which is needed to continue the log.
-    fn removable(&self) -> Result<Vec<Stored>, ChangeLogError> {
-        let mut stored = self.stored()?;
+    fn removable(&self) -> Result<Vec<StoredSegment>, ChangeLogError> {
+        let mut stored = self.list_segments()?;
         stored.pop();
         Ok(stored)
     }
@@ -121,8 +121,8 @@ impl ChangeLog {
     }
 
     /// Removes the oldest segments until `wanted_bytes` are freed.
-    pub fn free(&self, wanted_bytes: u64) -> Freed {
-        let mut freed = Freed::default();
+    pub fn reclaim_space(&self, wanted_bytes: u64) -> ReclaimedSpace {
+        let mut freed = ReclaimedSpace::default();
         let locked = self.lock().and_then(|lock| Ok((lock, self.removable()?)));
         let (_lock, removable) = match locked {
             Ok(locked) => locked,

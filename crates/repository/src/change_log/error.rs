@@ -1,7 +1,7 @@
 //! Defines the errors of reading and writing the change log.
 
-use change_log::{Discontinuity, EdgeError, SegmentError};
-use disk::DiskHangs;
+use change_log::{Discontinuity, IngestError, SegmentError};
+use disk::DiskHangError;
 use etcd_client::MemberError;
 use etcd_client::watch::WatchError;
 use std::io;
@@ -22,7 +22,7 @@ pub enum ChangeLogError {
     #[error("cannot use change log segment {name}: {source}")]
     Segment { name: String, source: SegmentError },
     #[error(transparent)]
-    Database(#[from] EdgeError),
+    Database(#[from] IngestError),
     #[error("a new snapshot is needed to resume recording changes")]
     NeedsSnapshot,
     #[error("the watch has fallen behind etcd")]
@@ -46,7 +46,7 @@ pub enum ChangeLogError {
     #[error("stopped")]
     Stopped,
     #[error(transparent)]
-    DiskHangs(#[from] DiskHangs),
+    DiskHangs(#[from] DiskHangError),
     #[error("member {0:x} is a learner and cannot serve watches")]
     Learner(u64),
     #[error(transparent)]
@@ -81,11 +81,11 @@ impl ChangeLogError {
 
     /// Returns whether another snapshot would fail too, and only add load to etcd.
     #[must_use]
-    pub fn is_lasting(&self) -> bool {
+    pub fn is_persistent(&self) -> bool {
         match self {
             ChangeLogError::NoRoom { .. } => true,
             ChangeLogError::Snapshot { is_too_slow, .. } => *is_too_slow,
-            ChangeLogError::Database(error) => error.is_damage(),
+            ChangeLogError::Database(error) => error.is_corruption(),
             _ => false,
         }
     }

@@ -2,29 +2,33 @@
 
 use super::directory::ChangeLog;
 use super::error::ChangeLogError;
-use super::writer::{Reading, Taken};
-use crate::change_log::corruption::Stuck;
+use super::writer::{IngestSummary, SnapshotOrigin};
+use crate::change_log::corruption::StuckSegments;
 use crate::directory::Repository;
 use crate::directory::names::snapshot_file;
-use disk::Disk;
+use disk::DiskWatchdog;
 use disk::progress::SharedMonitor;
-use disk::regular_file::LocalFile;
+use disk::regular_file::RegularFile;
 use jiff::{SignedDuration, Timestamp};
-use policy::metadata::Record;
+use policy::metadata::BackupMetadata;
 use rustix::fs::Advice;
 use std::io;
 use std::time::{Duration, Instant};
 
 /// The step of a backup run that precedes the snapshot.
-const ASK: &str = "ask";
+const PRE_SNAPSHOT_STEP: &str = "ask";
 
 /// Lets a backup run, which polls every 200 ms, take the lock between two merges.
-const LET_OTHERS_IN: Duration = Duration::from_millis(500);
+const PAUSE_BETWEEN_MERGES: Duration = Duration::from_millis(500);
 
 /// Returns when a backup's snapshot was taken.
 #[must_use]
-pub fn taken_at(record: &Record) -> Timestamp {
-    let asked_ms = record.took_ms.get(ASK).copied().unwrap_or_default();
+pub fn taken_at(record: &BackupMetadata) -> Timestamp {
+    let asked_ms = record
+        .took_ms
+        .get(PRE_SNAPSHOT_STEP)
+        .copied()
+        .unwrap_or_default();
     let asked = SignedDuration::from_millis(i64::try_from(asked_ms).unwrap_or_default());
     record
         .started_at
@@ -33,29 +37,29 @@ pub fn taken_at(record: &Record) -> Timestamp {
 }
 
 /// Appends a backup's new changes to the change log of the same repository.
-pub async fn read_backup(
+pub async fn ingest_backup(
     log: &ChangeLog,
     repository: &Repository,
-    (name, record): (&str, &Record),
+    (name, record): (&str, &BackupMetadata),
     reserve_bytes: Option<u64>,
     now: fn() -> Timestamp,
-    disk: &Disk,
+    disk: &DiskWatchdog,
     monitor: &SharedMonitor,
-) -> Result<Taken, ChangeLogError> {
+) -> Result<IngestSummary, ChangeLogError> {
     let log = log.clone();
     let path = repository.root().join(name).join(snapshot_file(name));
-    let reading = Reading {
+    let reading = SnapshotOrigin {
         cluster_id: u64::from_str_radix(&record.member.cluster_id, 16).unwrap_or_default(),
         at: taken_at(record),
     };
     let taking = move |monitor: &SharedMonitor| {
         // The watch is usually ahead of the backups. An older backup has nothing to add, and must
         // not be mistaken for a restored cluster, whichever history it belongs to.
-        let newest = log.stored()?.pop();
+        let newest = log.list_segments()?.pop();
         if newest.is_some_and(|newest| reading.at < newest.name.until) {
-            return Ok(Taken::default());
+            return Ok(IngestSummary::default());
         }
-        let file = LocalFile::open(&path).map_err(io::Error::other);
+        let file = RegularFile::open(&path).map_err(io::Error::other);
         let file = file.map_err(ChangeLogError::io("read", &path))?;
         let writer = log.writer(reserve_bytes, now(), monitor.clone())?;
         let staged = writer.stage(&file, &reading);
@@ -63,36 +67,36 @@ pub async fn read_backup(
         let _ = rustix::fs::fadvise(&file, 0, None, Advice::DontNeed);
         writer.publish(staged?)
     };
-    let taken = disk.run_watched("writing the change log", monitor, taking);
+    let taken = disk.run_with_progress("writing the change log", monitor, taking);
     taken.await?
 }
 
 /// Merges and removes segments. After `until`, further merges are left to the next call.
-pub async fn tidy(
+pub async fn run_maintenance(
     log: &ChangeLog,
     reserve_bytes: Option<u64>,
     now: fn() -> Timestamp,
     until: Instant,
-    disk: &Disk,
+    disk: &DiskWatchdog,
     monitor: &SharedMonitor,
 ) -> Result<(), ChangeLogError> {
     let log = log.clone();
     let tidying = move |monitor: &SharedMonitor| {
-        let mut stuck = Stuck::default();
+        let mut stuck = StuckSegments::default();
         loop {
             let writer = match log.writer(reserve_bytes, now(), monitor.clone()) {
                 // Yield to a backup run that is reclaiming space from the log.
                 Err(ChangeLogError::Locked) => break,
                 writer => writer?,
             };
-            if !writer.tidy_once(&mut stuck)? || Instant::now() >= until {
+            if !writer.maintain_once(&mut stuck)? || Instant::now() >= until {
                 break;
             }
             drop(writer);
-            std::thread::sleep(LET_OTHERS_IN);
+            std::thread::sleep(PAUSE_BETWEEN_MERGES);
         }
-        stuck.reported()
+        stuck.into_result()
     };
-    let tidied = disk.run_watched("merging the change log", monitor, tidying);
+    let tidied = disk.run_with_progress("merging the change log", monitor, tidying);
     tidied.await?
 }

@@ -2,21 +2,23 @@
 
 use super::error::ChangeLogError;
 use super::events::ChangeLogEvent;
-use super::writer::{Allowance, Writer};
-use crate::change_log::corruption::Stuck;
-use change_log::compaction::{Merge, Stored, expired, next_merge, without_replaced};
-use change_log::{InSegment, MergeError, merge};
+use super::writer::{ChangeLogWriter, WriteAllowance};
+use crate::change_log::corruption::StuckSegments;
+use change_log::compaction::{
+    SegmentMerge, StoredSegment, count_expired, next_merge, split_off_replaced,
+};
+use change_log::{IndexedSegmentError, MergeError, merge};
 use jiff::SignedDuration;
 use std::io;
 
 /// Matches the retention of daily backups.
 const MAX_AGE: SignedDuration = SignedDuration::from_hours(7 * 24);
 /// Limits a merged segment to this fraction of the log, so that expiring one keeps most history.
-const PART_OF_LOG: u64 = 8;
+const MERGED_SIZE_DIVISOR: u64 = 8;
 /// Merged segments are retained for days, so they are worth compressing harder.
-const LEVEL: i32 = 6;
+const MERGE_COMPRESSION_LEVEL: i32 = 6;
 /// Events and Leases, whose old changes are not worth keeping. `OpenShift` uses its own prefix.
-const LEFT_OUT: [&str; 6] = [
+const EPHEMERAL_PREFIXES: [&str; 6] = [
     "/registry/events/",
     "/registry/leases/",
     "/registry/masterleases/",
@@ -26,28 +28,28 @@ const LEFT_OUT: [&str; 6] = [
 ];
 
 /// Returns whether old changes under this prefix are dropped.
-pub fn is_of_no_use(prefix: &str) -> bool {
-    LEFT_OUT.contains(&prefix)
+pub fn is_ephemeral_prefix(prefix: &str) -> bool {
+    EPHEMERAL_PREFIXES.contains(&prefix)
 }
 
-impl Writer {
+impl ChangeLogWriter {
     /// Removes expired and excess segments, and merges those of the same hour or day. After an
     /// error, the next call resumes.
-    pub fn tidy(&self) -> Result<(), ChangeLogError> {
-        let mut stuck = Stuck::default();
-        while self.tidy_once(&mut stuck)? {}
-        stuck.reported()
+    pub fn maintain(&self) -> Result<(), ChangeLogError> {
+        let mut stuck = StuckSegments::default();
+        while self.maintain_once(&mut stuck)? {}
+        stuck.into_result()
     }
 
     /// Like `tidy`, but with at most one merge. Returns whether there may be more to merge.
-    pub(super) fn tidy_once(&self, stuck: &mut Stuck) -> Result<bool, ChangeLogError> {
-        self.look_at_aside(stuck)?;
-        let (mut stored, replaced) = without_replaced(self.log.all()?);
+    pub(super) fn maintain_once(&self, stuck: &mut StuckSegments) -> Result<bool, ChangeLogError> {
+        self.recheck_quarantined(stuck)?;
+        let (mut stored, replaced) = split_off_replaced(self.log.list_all_segments()?);
         self.remove_segments(&replaced, stuck);
         stored.retain(|one| !stuck.names.contains(&one.name));
         let max_bytes = self.share.max_bytes();
-        let old = expired(&stored, max_bytes, MAX_AGE);
-        let is_early = old > expired(&stored, u64::MAX, MAX_AGE);
+        let old = count_expired(&stored, max_bytes, MAX_AGE);
+        let is_early = old > count_expired(&stored, u64::MAX, MAX_AGE);
         let (old, kept) = stored.split_at(old);
         self.remove_segments(old, stuck);
         if let Some(first) = kept.first().filter(|_| is_early) {
@@ -55,7 +57,9 @@ impl Writer {
             self.log
                 .report(ChangeLogEvent::Shortened { since, max_bytes });
         }
-        let Some(Merge { segments, thins }) = next_merge(kept, max_bytes / PART_OF_LOG) else {
+        let Some(SegmentMerge { segments, thins }) =
+            next_merge(kept, max_bytes / MERGED_SIZE_DIVISOR)
+        else {
             return Ok(false);
         };
         let merged = kept.get(segments).unwrap_or_default();
@@ -65,16 +69,17 @@ impl Writer {
             // Merges can wait until there is space again.
             return Ok(false);
         }
-        if let Err(InSegment { index, error }) = self.merge(merged, thins, room_bytes, stuck)?
+        if let Err(IndexedSegmentError { index, error }) =
+            self.merge(merged, thins, room_bytes, stuck)?
             && let Some(one) = merged.get(index)
-            && let Err(problem) = self.set_aside(&one.name, error)
+            && let Err(problem) = self.quarantine(&one.name, error)
         {
             stuck.add(one.name, problem);
         }
         Ok(true)
     }
 
-    fn remove_segments(&self, segments: &[Stored], stuck: &mut Stuck) {
+    fn remove_segments(&self, segments: &[StoredSegment], stuck: &mut StuckSegments) {
         let known = stuck.names.clone();
         for one in segments.iter().filter(|one| !known.contains(&one.name)) {
             if let Err(problem) = self.remove(&self.path(&one.name.to_string())) {
@@ -86,40 +91,42 @@ impl Writer {
     /// Merges segments into one. The inner error identifies an unreadable segment.
     fn merge(
         &self,
-        stored: &[Stored],
+        stored: &[StoredSegment],
         thins: bool,
         room_bytes: u64,
-        stuck: &mut Stuck,
-    ) -> Result<Result<(), InSegment>, ChangeLogError> {
+        stuck: &mut StuckSegments,
+    ) -> Result<Result<(), IndexedSegmentError>, ChangeLogError> {
         let mut segments = Vec::new();
         for (index, one) in stored.iter().enumerate() {
             match self.log.segment(&one.name) {
                 Ok(segment) => segments.push(segment),
                 Err(ChangeLogError::Segment { source: error, .. }) => {
-                    return Ok(Err(InSegment { index, error }));
+                    return Ok(Err(IndexedSegmentError { index, error }));
                 }
                 Err(error) => return Err(error),
             }
         }
-        let allowance = Allowance::of(room_bytes);
+        let allowance = WriteAllowance::new(room_bytes);
         let failed = || ChangeLogError::io("write a segment in", self.log.dir());
         let (path, mut file) = self.create("merged", &allowance).map_err(failed())?;
-        let of_no_use = LEFT_OUT.iter().copied().filter(|_| thins);
+        let of_no_use = EPHEMERAL_PREFIXES.iter().copied().filter(|_| thins);
         let unwanted = self.log.left_out.iter().flatten().map(String::as_str);
         let left_out: Vec<_> = of_no_use.chain(unwanted).collect();
-        let head = match merge(&segments, &left_out, LEVEL, &mut file) {
+        let head = match merge(&segments, &left_out, MERGE_COMPRESSION_LEVEL, &mut file) {
             Ok(head) => head,
             Err(error) => {
                 let _ = self.remove(&path);
                 return match error {
                     MergeError::Segment(error) => Ok(Err(error)),
-                    MergeError::Write(error) => Err(self.explained(failed()(error), &allowance)),
+                    MergeError::Write(error) => {
+                        Err(self.classify_error(failed()(error), &allowance))
+                    }
                     error => Err(failed()(io::Error::other(error))),
                 };
             }
         };
         if let Some(name) = head.name() {
-            self.put(&path, &name.to_string()).map_err(failed())?;
+            self.persist(&path, &name.to_string()).map_err(failed())?;
             let replaced: Vec<_> = stored
                 .iter()
                 .filter(|one| one.name != name)

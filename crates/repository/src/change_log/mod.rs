@@ -19,10 +19,10 @@ pub mod maintenance;
 mod sync_request;
 pub mod writer;
 
-pub use directory::{ChangeLog, Reach};
+pub use directory::{ChangeLog, ChangeLogCoverage};
 pub use error::ChangeLogError;
 pub use events::ChangeLogEvent;
-pub use ingest::{read_backup, taken_at, tidy};
+pub use ingest::{ingest_backup, run_maintenance, taken_at};
 
-pub use sync_request::{ANSWER_WITHIN, Newest, Wishes};
-pub use writer::{Reading, Staged, Taken, Writer};
+pub use sync_request::{SYNC_TIMEOUT, SyncOutcome, SyncRequests};
+pub use writer::{ChangeLogWriter, IngestSummary, SnapshotOrigin, StagedSegments};

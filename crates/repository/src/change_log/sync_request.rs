@@ -6,20 +6,20 @@
 //! else may remove the file of a waiting command, which would mistake that for success.
 
 use super::directory::ChangeLog;
-use crate::directory::{Repository, RepositoryError, Seat, lock_file};
+use crate::directory::{Repository, RepositoryError, ServerLock, lock_file};
 use disk::durable_file;
 use std::io;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-const WISH: &str = ".wish-";
+const REQUEST_PREFIX: &str = ".wish-";
 /// The server answers within about a second, unless it has to catch up from a snapshot.
-pub const ANSWER_WITHIN: Duration = Duration::from_secs(15);
-const LOOK_EVERY: Duration = Duration::from_millis(30);
+pub const SYNC_TIMEOUT: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_millis(30);
 
 /// The outcome of a sync request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Newest {
+pub enum SyncOutcome {
     /// The log has every change that etcd had at the time of the request.
     Known,
     /// No server maintains a log here.
@@ -30,12 +30,12 @@ pub enum Newest {
 
 /// Pending sync requests.
 #[derive(Debug, Default)]
-pub struct Wishes(Vec<PathBuf>);
+pub struct SyncRequests(Vec<PathBuf>);
 
 impl ChangeLog {
     /// Removes answers that no command is waiting for anymore.
     pub(super) fn remove_abandoned_answers(&self) {
-        for (path, bytes) in self.wish_files() {
+        for (path, bytes) in self.request_files() {
             if bytes > 0 && lock_file::is_locked(&path).is_ok_and(|is_locked| !is_locked) {
                 let _ = durable_file::remove_file(&path);
             }
@@ -43,17 +43,19 @@ impl ChangeLog {
     }
 
     #[must_use]
-    pub fn wishes(&self) -> Wishes {
-        let unanswered = self.wish_files().filter(|(_, bytes)| *bytes == 0);
-        Wishes(unanswered.map(|(path, _)| path).collect())
+    pub fn pending_sync_requests(&self) -> SyncRequests {
+        let unanswered = self.request_files().filter(|(_, bytes)| *bytes == 0);
+        SyncRequests(unanswered.map(|(path, _)| path).collect())
     }
 
     /// Returns the path and size of each request file.
-    fn wish_files(&self) -> impl Iterator<Item = (PathBuf, u64)> {
+    fn request_files(&self) -> impl Iterator<Item = (PathBuf, u64)> {
         let entries = std::fs::read_dir(self.dir()).into_iter().flatten();
         entries.flatten().filter_map(|entry| {
             let name = entry.file_name();
-            let is_wish = name.as_encoded_bytes().starts_with(WISH.as_bytes());
+            let is_wish = name
+                .as_encoded_bytes()
+                .starts_with(REQUEST_PREFIX.as_bytes());
             let metadata = is_wish.then(|| entry.metadata().ok())??;
             Some((entry.path(), metadata.len()))
         })
@@ -61,30 +63,30 @@ impl ChangeLog {
 
     /// Asks the server to bring the log up to date, and waits for its answer.
     #[must_use]
-    pub fn read_now(&self, repository: &Repository, within: Duration) -> Newest {
-        let unknown = |error: &dyn std::error::Error| Newest::Unknown(error.to_string());
-        match Seat::is_taken(repository.root()) {
+    pub fn request_sync(&self, repository: &Repository, within: Duration) -> SyncOutcome {
+        let unknown = |error: &dyn std::error::Error| SyncOutcome::Unknown(error.to_string());
+        match ServerLock::is_held(repository.root()) {
             Ok(true) => {}
-            Ok(false) => return Newest::NoServer,
+            Ok(false) => return SyncOutcome::NoServer,
             Err(error) => return unknown(&error),
         }
         let id = match disk::random::random_bytes() {
             Ok(bytes) => text::hex::hex(&bytes),
             Err(error) => return unknown(&error),
         };
-        let wish = self.dir().join(format!("{WISH}{id}"));
+        let wish = self.dir().join(format!("{REQUEST_PREFIX}{id}"));
         let _lock = match lock_file::lock(&wish) {
             Ok(lock) => lock,
             // The first backup creates the log.
             Err(RepositoryError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
-                return Newest::NoServer;
+                return SyncOutcome::NoServer;
             }
             Err(error) => return unknown(&error),
         };
         let asked = Instant::now();
         let answer = loop {
             match std::fs::read_to_string(&wish) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => return Newest::Known,
+                Err(error) if error.kind() == io::ErrorKind::NotFound => return SyncOutcome::Known,
                 Err(error) => break error.to_string(),
                 Ok(problem) if problem == "\0" => break "the backup disk is not writable".into(),
                 Ok(problem) if !problem.is_empty() => break problem,
@@ -94,15 +96,15 @@ impl ChangeLog {
                         within.as_secs()
                     );
                 }
-                Ok(_) => std::thread::sleep(LOOK_EVERY),
+                Ok(_) => std::thread::sleep(POLL_INTERVAL),
             }
         };
         let _ = durable_file::remove_file(&wish);
-        Newest::Unknown(answer)
+        SyncOutcome::Unknown(answer)
     }
 }
 
-impl Wishes {
+impl SyncRequests {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()

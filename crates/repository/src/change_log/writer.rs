@@ -1,17 +1,17 @@
 //! Writes new segments.
 
-use super::directory::{ChangeLog, PLACES, RECENT_PLACES};
+use super::directory::{ChangeLog, KEY_INDEX_FILE, RECENT_KEY_INDEX_FILE};
 use super::error::ChangeLogError;
-use crate::change_log::disk_budget::Share;
-use change_log::key_index::{Places, PlacesError, Table};
+use crate::change_log::disk_budget::DiskBudget;
+use change_log::key_index::{KeyIndex, KeyIndexError, KeyIndexTable};
 use change_log::{
-    Database, EdgeError, Head, IncarnationId, Position, Segment, SegmentName, Start, Writing,
-    build_places,
+    IncarnationId, IngestError, IngestStart, LogPosition, Segment, SegmentHeader, SegmentName,
+    SegmentOptions, SourceDatabase, build_key_index,
 };
 use disk::durable_file;
-use disk::durable_file::SYNCED_EVERY_BYTES;
+use disk::durable_file::SYNC_INTERVAL_BYTES;
 use disk::progress::SharedMonitor;
-use disk::regular_file::LocalFile;
+use disk::regular_file::RegularFile;
 use disk::scratch_file;
 use etcd_file::ReadAt;
 use jiff::Timestamp;
@@ -22,14 +22,14 @@ use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-pub const NEW: &str = ".new-";
-pub(super) const LEVEL: i32 = 3;
+pub const TEMP_PREFIX: &str = ".new-";
+pub(super) const COMPRESSION_LEVEL: i32 = 3;
 
 /// Exclusive write access to a change log, until it is dropped or the process exits.
-pub struct Writer {
+pub struct ChangeLogWriter {
     pub(super) log: ChangeLog,
     pub(super) monitor: SharedMonitor,
-    pub(super) share: Share,
+    pub(super) share: DiskBudget,
     /// When the lock was acquired.
     pub(super) now: Timestamp,
     _lock: File,
@@ -37,7 +37,7 @@ pub struct Writer {
 
 /// The cluster and time that a snapshot comes from.
 #[derive(Debug, Clone, Copy)]
-pub struct Reading {
+pub struct SnapshotOrigin {
     pub cluster_id: u64,
     pub at: Timestamp,
 }
@@ -45,23 +45,23 @@ pub struct Reading {
 /// Segments that are written but not yet published.
 #[must_use]
 #[derive(Debug)]
-pub struct Staged {
+pub struct StagedSegments {
     pub(super) files: Vec<(PathBuf, PathBuf)>,
-    pub(super) taken: Taken,
+    pub(super) taken: IngestSummary,
     /// The snapshot's revision, and where the log continues after it. `None` if the log is ahead of
     /// it.
-    pub next: Option<(i64, Start)>,
+    pub next: Option<(i64, IngestStart)>,
 }
 
 /// Returns a random hash key, so that object names cannot be chosen to collide.
-fn secret() -> [u64; 2] {
+fn random_hash_key() -> [u64; 2] {
     let random = RandomState::new();
     [random.hash_one(0u8), random.hash_one(1u8)]
 }
 
 /// A summary of the changes added to the log.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Taken {
+pub struct IngestSummary {
     pub records: u64,
     /// The revisions between which changes are missing.
     pub gap: Option<(i64, i64)>,
@@ -69,19 +69,23 @@ pub struct Taken {
     pub is_new_life: bool,
 }
 
-impl Taken {
+impl IngestSummary {
     /// Describes `records` that were written from `start`, when `newest` was the newest segment.
-    pub(super) fn new(newest: Option<&(SegmentName, Head)>, start: &Start, records: u64) -> Self {
+    pub(super) fn new(
+        newest: Option<&(SegmentName, SegmentHeader)>,
+        start: &IngestStart,
+        records: u64,
+    ) -> Self {
         let newest = newest.map(|(name, _)| name);
         let gap = newest.filter(|name| name.life == start.life && name.to < start.after);
-        Taken {
+        IngestSummary {
             records,
             gap: gap.map(|name| (name.to.main(), start.after.main())),
             is_new_life: newest.is_some_and(|name| name.life != start.life),
         }
     }
 
-    pub fn add(&mut self, later: &Taken) {
+    pub fn add(&mut self, later: &IngestSummary) {
         self.records += later.records;
         self.gap = self.gap.or(later.gap);
         self.is_new_life |= later.is_new_life;
@@ -89,23 +93,28 @@ impl Taken {
 }
 
 /// Treats key index errors during a rebuild as I/O errors, since no existing index is read then.
-fn not_read(error: EdgeError, failed: impl FnOnce(io::Error) -> ChangeLogError) -> ChangeLogError {
+fn map_index_build_error(
+    error: IngestError,
+    failed: impl FnOnce(io::Error) -> ChangeLogError,
+) -> ChangeLogError {
     match error {
-        EdgeError::Places(PlacesError::Read(error) | PlacesError::Write(error)) => failed(error),
+        IngestError::Places(KeyIndexError::Read(error) | KeyIndexError::Write(error)) => {
+            failed(error)
+        }
         error => error.into(),
     }
 }
 
 /// A byte budget shared by new files.
-pub(super) struct Allowance {
+pub(super) struct WriteAllowance {
     max_bytes: u64,
     left_bytes: Cell<u64>,
     is_exceeded: Cell<bool>,
 }
 
-impl Allowance {
-    pub(super) fn of(bytes: u64) -> Rc<Self> {
-        Rc::new(Allowance {
+impl WriteAllowance {
+    pub(super) fn new(bytes: u64) -> Rc<Self> {
+        Rc::new(WriteAllowance {
             max_bytes: bytes,
             left_bytes: Cell::new(bytes),
             is_exceeded: Cell::new(false),
@@ -114,14 +123,14 @@ impl Allowance {
 }
 
 /// A new file that reports progress and fails when it exceeds its allowance.
-pub(super) struct NewFile {
+pub(super) struct BudgetedFile {
     file: File,
     unsynced_bytes: u64,
-    allowance: Rc<Allowance>,
+    allowance: Rc<WriteAllowance>,
     monitor: SharedMonitor,
 }
 
-impl Write for NewFile {
+impl Write for BudgetedFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let len = bytes.len() as u64;
         let Some(left) = self.allowance.left_bytes.get().checked_sub(len) else {
@@ -131,7 +140,7 @@ impl Write for NewFile {
         self.allowance.left_bytes.set(left);
         durable_file::append(&mut self.file, bytes)?;
         self.unsynced_bytes += len;
-        if self.unsynced_bytes >= SYNCED_EVERY_BYTES {
+        if self.unsynced_bytes >= SYNC_INTERVAL_BYTES {
             durable_file::sync_data(&self.file)?;
             self.unsynced_bytes = 0;
         }
@@ -153,14 +162,14 @@ impl ChangeLog {
         reserve_bytes: Option<u64>,
         now: Timestamp,
         monitor: SharedMonitor,
-    ) -> Result<Writer, ChangeLogError> {
+    ) -> Result<ChangeLogWriter, ChangeLogError> {
         let dir = self.dir();
         durable_file::create_dir_all(dir).map_err(ChangeLogError::io("create", dir))?;
         let lock = self.lock()?;
-        let writer = Writer {
+        let writer = ChangeLogWriter {
             log: self.clone(),
             monitor,
-            share: Share::of(self, reserve_bytes, now)?,
+            share: DiskBudget::load(self, reserve_bytes, now)?,
             now,
             _lock: lock,
         };
@@ -170,7 +179,7 @@ impl ChangeLog {
     }
 }
 
-impl Writer {
+impl ChangeLogWriter {
     pub(super) fn path(&self, name: &str) -> PathBuf {
         self.log.dir().join(name)
     }
@@ -183,7 +192,7 @@ impl Writer {
             if entry
                 .file_name()
                 .as_encoded_bytes()
-                .starts_with(NEW.as_bytes())
+                .starts_with(TEMP_PREFIX.as_bytes())
             {
                 self.remove(&entry.path())?;
             }
@@ -204,10 +213,10 @@ impl Writer {
     pub(super) fn create(
         &self,
         name: &str,
-        allowance: &Rc<Allowance>,
-    ) -> io::Result<(PathBuf, NewFile)> {
-        let path = self.path(&format!("{NEW}{name}"));
-        let file = NewFile {
+        allowance: &Rc<WriteAllowance>,
+    ) -> io::Result<(PathBuf, BudgetedFile)> {
+        let path = self.path(&format!("{TEMP_PREFIX}{name}"));
+        let file = BudgetedFile {
             file: durable_file::create(&path)?,
             unsynced_bytes: 0,
             allowance: allowance.clone(),
@@ -218,8 +227,8 @@ impl Writer {
 
     /// Returns the newest readable segment. The database may still have the changes of skipped
     /// ones.
-    pub(super) fn newest(&self) -> Result<Option<(SegmentName, Head)>, ChangeLogError> {
-        for one in self.log.stored()?.into_iter().rev() {
+    pub(super) fn newest(&self) -> Result<Option<(SegmentName, SegmentHeader)>, ChangeLogError> {
+        for one in self.log.list_segments()?.into_iter().rev() {
             if let Some(segment) = self.open(&one.name)? {
                 return Ok(Some((one.name, segment.head().clone())));
             }
@@ -227,50 +236,59 @@ impl Writer {
         Ok(None)
     }
 
-    fn table(&self, name: &str) -> Result<Table<'static>, PlacesError> {
-        let file = LocalFile::open(&self.path(name)).map_err(io::Error::other)?;
-        Table::open(Box::new(file))
+    fn table(&self, name: &str) -> Result<KeyIndexTable<'static>, KeyIndexError> {
+        let file = RegularFile::open(&self.path(name)).map_err(io::Error::other)?;
+        KeyIndexTable::open(Box::new(file))
     }
 
     /// Opens the key index if it satisfies `fits`. Errors are ignored, because it can be rebuilt.
-    pub(super) fn places(&self, fits: impl Fn(&Places<'_>) -> bool) -> Option<Places<'static>> {
-        let places = Places::open(self.table(PLACES).ok()?, self.table(RECENT_PLACES).ok()).ok()?;
+    pub(super) fn open_key_index(
+        &self,
+        fits: impl Fn(&KeyIndex<'_>) -> bool,
+    ) -> Option<KeyIndex<'static>> {
+        let places = KeyIndex::open(
+            self.table(KEY_INDEX_FILE).ok()?,
+            self.table(RECENT_KEY_INDEX_FILE).ok(),
+        )
+        .ok()?;
         fits(&places).then_some(places)
     }
 
     /// Builds the key index in one pass over a snapshot.
-    fn build_places(
+    fn rebuild_key_index(
         &self,
-        database: &Database<'_>,
+        database: &SourceDatabase<'_>,
         life: IncarnationId,
-        up_to: Position,
-    ) -> Result<Places<'static>, ChangeLogError> {
-        let allowance = Allowance::of(self.share.for_places_bytes(&self.log)?);
-        let failed = || ChangeLogError::io("write", &self.path(PLACES));
-        let (path, file) = self.create(PLACES, &allowance).map_err(failed())?;
+        up_to: LogPosition,
+    ) -> Result<KeyIndex<'static>, ChangeLogError> {
+        let allowance = WriteAllowance::new(self.share.for_key_index_bytes(&self.log)?);
+        let failed = || ChangeLogError::io("write", &self.path(KEY_INDEX_FILE));
+        let (path, file) = self.create(KEY_INDEX_FILE, &allowance).map_err(failed())?;
         let mut file = BufWriter::with_capacity(1 << 16, file);
         let dir = self.log.dir().to_path_buf();
-        let scratch = move || scratch_file::create_beside(&dir);
-        let built = build_places(
+        let scratch = move || scratch_file::create_with_fallback_dir(&dir);
+        let built = build_key_index(
             database,
             life,
             up_to,
-            secret(),
+            random_hash_key(),
             &scratch,
             &mut |bytes| self.monitor.advance(bytes),
             &mut file,
         );
-        let built = built.map_err(|error| not_read(error, failed()));
+        let built = built.map_err(|error| map_index_build_error(error, failed()));
         let written = built.and_then(|()| file.flush().map_err(failed()));
-        written.map_err(|error| self.explained(error, &allowance))?;
-        self.put(&path, PLACES).map_err(failed())?;
-        self.remove(&self.path(RECENT_PLACES))?;
-        let places = self.table(PLACES).and_then(|all| Places::open(all, None));
-        Ok(places.map_err(EdgeError::from)?)
+        written.map_err(|error| self.classify_error(error, &allowance))?;
+        self.persist(&path, KEY_INDEX_FILE).map_err(failed())?;
+        self.remove(&self.path(RECENT_KEY_INDEX_FILE))?;
+        let places = self
+            .table(KEY_INDEX_FILE)
+            .and_then(|all| KeyIndex::open(all, None));
+        Ok(places.map_err(IngestError::from)?)
     }
 
     /// Durably renames a temporary file to `name`.
-    pub(super) fn put(&self, new: &Path, name: &str) -> io::Result<()> {
+    pub(super) fn persist(&self, new: &Path, name: &str) -> io::Result<()> {
         durable_file::sync(&File::open(new)?)?;
         durable_file::rename(new, &self.path(name))?;
         durable_file::sync_dir(self.log.dir())
@@ -281,11 +299,11 @@ impl Writer {
     pub fn stage(
         &self,
         database: &dyn ReadAt,
-        reading: &Reading,
-    ) -> Result<Staged, ChangeLogError> {
+        reading: &SnapshotOrigin,
+    ) -> Result<StagedSegments, ChangeLogError> {
         match self.stage_once(database, reading) {
-            Err(ChangeLogError::Database(EdgeError::Places(_))) => {
-                self.forget_places()?;
+            Err(ChangeLogError::Database(IngestError::Places(_))) => {
+                self.remove_key_index()?;
                 self.stage_once(database, reading)
             }
             staged => staged,
@@ -293,14 +311,17 @@ impl Writer {
     }
 
     /// Removes an unreadable key index. The next snapshot rebuilds it.
-    pub(super) fn forget_places(&self) -> Result<(), ChangeLogError> {
-        self.remove(&self.path(PLACES))?;
-        self.remove(&self.path(RECENT_PLACES))?;
+    pub(super) fn remove_key_index(&self) -> Result<(), ChangeLogError> {
+        self.remove(&self.path(KEY_INDEX_FILE))?;
+        self.remove(&self.path(RECENT_KEY_INDEX_FILE))?;
         self.sweep()
     }
 
     /// Returns the key prefixes that the segment after `newest` omits.
-    pub(super) fn left_out(&self, newest: Option<&(SegmentName, Head)>) -> Vec<String> {
+    pub(super) fn excluded_prefixes(
+        &self,
+        newest: Option<&(SegmentName, SegmentHeader)>,
+    ) -> Vec<String> {
         let as_before = newest.map(|(_, head)| &head.left_out);
         let left_out = self.log.left_out.as_ref().or(as_before);
         left_out.cloned().unwrap_or_default()
@@ -309,73 +330,76 @@ impl Writer {
     fn stage_once(
         &self,
         database: &dyn ReadAt,
-        reading: &Reading,
-    ) -> Result<Staged, ChangeLogError> {
+        reading: &SnapshotOrigin,
+    ) -> Result<StagedSegments, ChangeLogError> {
         let newest = self.newest()?;
-        let database = Database::open(database)?;
-        if self.is_earlier(&database, reading, newest.as_ref())? {
-            return Ok(Staged {
+        let database = SourceDatabase::open(database)?;
+        if self.already_covers(&database, reading, newest.as_ref())? {
+            return Ok(StagedSegments {
                 files: Vec::new(),
-                taken: Taken::default(),
+                taken: IngestSummary::default(),
                 next: None,
             });
         }
-        let start = Start::of(&database, reading.cluster_id, newest.as_ref())?;
-        let mut places = match self.places(|places| start.fits(places)) {
+        let start = IngestStart::for_database(&database, reading.cluster_id, newest.as_ref())?;
+        let mut places = match self.open_key_index(|places| start.can_use_index(places)) {
             Some(places) => places,
-            None => self.build_places(&database, start.life, start.after)?,
+            None => self.rebuild_key_index(&database, start.life, start.after)?,
         };
         let stored_up_to = places.up_to();
-        let allowance = Allowance::of(self.share.for_new_bytes(&self.log)?);
+        let allowance = WriteAllowance::new(self.share.for_new_bytes(&self.log)?);
         let mut new = Vec::new();
         let mut create = || {
             let (path, file) = self.create(&new.len().to_string(), &allowance)?;
             new.push(path);
             Ok(file)
         };
-        let heads = start.take(
+        let heads = start.ingest(
             (&database, reading.at),
             &mut places,
-            Writing {
-                left_out: &self.left_out(newest.as_ref()),
-                level: LEVEL,
+            SegmentOptions {
+                left_out: &self.excluded_prefixes(newest.as_ref()),
+                level: COMPRESSION_LEVEL,
             },
-            &|| scratch_file::create_beside(self.log.dir()),
+            &|| scratch_file::create_with_fallback_dir(self.log.dir()),
             &mut |bytes| self.monitor.advance(bytes),
             &mut create,
         );
-        let heads = heads.map_err(|error| self.explained(error.into(), &allowance));
+        let heads = heads.map_err(|error| self.classify_error(error.into(), &allowance));
         let heads = heads.inspect_err(|_| self.discard(&new))?;
         let revision = database.revision()?;
         let (taken, next) = match heads.last().and_then(|head| Some((head.name()?, head))) {
             Some((name, head)) => {
                 let records = heads.iter().map(|head| head.records).sum();
-                let taken = Taken::new(newest.as_ref(), &start, records);
-                (taken, Start::after_segment(&name, head))
+                let taken = IngestSummary::new(newest.as_ref(), &start, records);
+                (taken, IngestStart::after_segment(&name, head))
             }
             // A gap or a new cluster is reported with the next change.
-            None => (Taken::default(), start.unchanged_at(revision, reading.at)),
+            None => (
+                IngestSummary::default(),
+                start.unchanged_at(revision, reading.at),
+            ),
         };
         let mut files: Vec<_> = heads
             .iter()
-            .filter_map(Head::name)
+            .filter_map(SegmentHeader::name)
             .zip(new)
             .map(|(name, path)| (path, self.path(&name.to_string())))
             .collect();
         if places.up_to() != stored_up_to {
-            files.push(self.write_places(&places)?);
+            files.push(self.write_key_index(&places)?);
         }
         let next = Some((revision, next));
-        Ok(Staged { files, taken, next })
+        Ok(StagedSegments { files, taken, next })
     }
 
     /// Returns whether the log already covers this database, as when it advanced while the backup
     /// was still running.
-    fn is_earlier(
+    fn already_covers(
         &self,
-        database: &Database<'_>,
-        reading: &Reading,
-        newest: Option<&(SegmentName, Head)>,
+        database: &SourceDatabase<'_>,
+        reading: &SnapshotOrigin,
+        newest: Option<&(SegmentName, SegmentHeader)>,
     ) -> Result<bool, ChangeLogError> {
         let revision = database.revision()?;
         let Some((newest, _)) = newest.filter(|(newest, _)| {
@@ -383,7 +407,7 @@ impl Writer {
         }) else {
             return Ok(false);
         };
-        let stored = self.log.stored()?;
+        let stored = self.log.list_segments()?;
         let of_life: Vec<_> = stored
             .iter()
             .filter(|one| one.name.life == newest.life)
@@ -394,7 +418,7 @@ impl Writer {
         else {
             return Ok(false);
         };
-        let all_of_it = Position::end_of(revision);
+        let all_of_it = LogPosition::end_of(revision);
         let found = of_life.get(index);
         if found.is_some_and(|one| one.name.after >= all_of_it) {
             // There is nothing to compare. In a gap, newer databases will show whether the log
@@ -412,10 +436,10 @@ impl Writer {
         let Some(segment) = segment(index)? else {
             return Ok(true);
         };
-        match database.is_earlier(before, &segment) {
-            Err(EdgeError::Segment(problem)) => {
+        match database.is_earlier_state(before, &segment) {
+            Err(IngestError::Segment(problem)) => {
                 let name = of_life.get(index).map_or(newest, |one| &one.name);
-                self.set_aside(name, problem).map(|()| true)
+                self.quarantine(name, problem).map(|()| true)
             }
             is_earlier => Ok(is_earlier?),
         }
@@ -429,7 +453,11 @@ impl Writer {
     }
 
     /// Replaces a write error with its cause, if the allowance ran out or a stop was requested.
-    pub(super) fn explained(&self, error: ChangeLogError, allowance: &Allowance) -> ChangeLogError {
+    pub(super) fn classify_error(
+        &self,
+        error: ChangeLogError,
+        allowance: &WriteAllowance,
+    ) -> ChangeLogError {
         if allowance.is_exceeded.get() {
             let max_bytes = allowance.max_bytes;
             ChangeLogError::NoRoom { max_bytes }
@@ -441,34 +469,34 @@ impl Writer {
     }
 
     /// Writes the recent part of the key index, or all of it if that part has grown too long.
-    pub(super) fn write_places(
+    pub(super) fn write_key_index(
         &self,
-        places: &Places<'_>,
+        places: &KeyIndex<'_>,
     ) -> Result<(PathBuf, PathBuf), ChangeLogError> {
-        let name = if places.is_long() {
-            PLACES
+        let name = if places.needs_rewrite() {
+            KEY_INDEX_FILE
         } else {
-            RECENT_PLACES
+            RECENT_KEY_INDEX_FILE
         };
-        let allowance = Allowance::of(self.share.for_places_bytes(&self.log)?);
+        let allowance = WriteAllowance::new(self.share.for_key_index_bytes(&self.log)?);
         let failed = || ChangeLogError::io("write", &self.path(name));
         let (path, file) = self.create(name, &allowance).map_err(failed())?;
         let mut file = BufWriter::with_capacity(1 << 16, file);
-        let written = match places.is_long() {
+        let written = match places.needs_rewrite() {
             true => places.write_all(&mut file).map_err(|error| match error {
-                PlacesError::Write(error) => failed()(error),
-                error => EdgeError::from(error).into(),
+                KeyIndexError::Write(error) => failed()(error),
+                error => IngestError::from(error).into(),
             }),
             false => places.write_recent(&mut file).map_err(failed()),
         };
         let written = written.and_then(|()| file.flush().map_err(failed()));
-        written.map_err(|error| self.explained(error, &allowance))?;
+        written.map_err(|error| self.classify_error(error, &allowance))?;
         Ok((path, self.path(name)))
     }
 
     /// Adds staged segments to the log. After a failure, some of them may be published, and the
     /// next write continues after those.
-    pub fn publish(&self, staged: Staged) -> Result<Taken, ChangeLogError> {
+    pub fn publish(&self, staged: StagedSegments) -> Result<IngestSummary, ChangeLogError> {
         let dir = self.log.dir();
         for (new, _) in &staged.files {
             let synced = File::open(new).and_then(|file| durable_file::sync(&file));
@@ -479,7 +507,7 @@ impl Writer {
             durable_file::rename(new, place).map_err(ChangeLogError::io("rename", new))?;
             durable_file::sync_dir(dir).map_err(ChangeLogError::io("sync", dir))?;
         }
-        self.share.keep(&self.log);
+        self.share.save(&self.log);
         Ok(staged.taken)
     }
 }

@@ -1,46 +1,46 @@
 //! Opens a backup. Only this module decides which files belong to one.
 
 use super::error::BackupFileError;
-use super::names::{RECORD_FILE, snapshot_file};
+use super::names::{METADATA_FILE, snapshot_file};
 use crate::directory::block_hashes;
-use crate::directory::block_hashes::Hashes;
+use crate::directory::block_hashes::BlockHashes;
 use disk::regular_file::read_small;
-use policy::metadata::{Record, is_origin};
+use policy::metadata::{BackupMetadata, is_valid_origin};
 use ring::digest::{SHA256, digest};
 use std::path::{Path, PathBuf};
 use text::hex::hex;
 
 /// Real metadata is a few KiB.
-pub const MAX_RECORD_BYTES: u64 = 1 << 20;
+pub const MAX_METADATA_BYTES: u64 = 1 << 20;
 
 /// A backup whose metadata has been read. The contents of its other files have not.
 #[derive(Debug, Clone)]
-pub struct Backup {
+pub struct StoredBackup {
     name: String,
     dir: PathBuf,
-    pub record: Record,
+    pub record: BackupMetadata,
 }
 
-impl Backup {
+impl StoredBackup {
     /// Reads the metadata of the backup `name` from `dir`, whose name differs until the backup is
     /// published. Does not check the other files.
     pub fn read(dir: &Path, name: &str) -> Result<Self, BackupFileError> {
-        let json = read_small(&dir.join(RECORD_FILE), MAX_RECORD_BYTES)
-            .map_err(|error| BackupFileError(format!("{RECORD_FILE}: {error}")))?;
-        let record = Record::from_json(&json)
-            .map_err(|error| BackupFileError(format!("{RECORD_FILE}: {error}")))?;
-        if !is_origin(&record.origin) {
+        let json = read_small(&dir.join(METADATA_FILE), MAX_METADATA_BYTES)
+            .map_err(|error| BackupFileError(format!("{METADATA_FILE}: {error}")))?;
+        let record = BackupMetadata::from_json(&json)
+            .map_err(|error| BackupFileError(format!("{METADATA_FILE}: {error}")))?;
+        if !is_valid_origin(&record.origin) {
             return Err(BackupFileError(format!(
-                "{RECORD_FILE}: origin {:?} is not a valid name for a Backup resource",
+                "{METADATA_FILE}: origin {:?} is not a valid name for a Backup resource",
                 record.origin
             )));
         }
         if let Some(file) = record.sha256.keys().find(|file| file.contains('/')) {
             return Err(BackupFileError(format!(
-                "{RECORD_FILE} lists {file:?}, which is not a file in the same directory"
+                "{METADATA_FILE} lists {file:?}, which is not a file in the same directory"
             )));
         }
-        Ok(Backup {
+        Ok(StoredBackup {
             name: name.into(),
             dir: dir.into(),
             record,
@@ -50,14 +50,14 @@ impl Backup {
     /// Reads the metadata, and checks that the other files exist and the snapshot has the right
     /// length.
     pub(crate) fn open(dir: &Path, name: &str) -> Result<Self, BackupFileError> {
-        let backup = Backup::read(dir, name)?;
+        let backup = StoredBackup::read(dir, name)?;
         let found_bytes = std::fs::metadata(backup.snapshot())
             .map_err(|error| BackupFileError(format!("cannot read the snapshot: {error}")))?
             .len();
         let expected_bytes = backup.record.snapshot.file_bytes().ok_or_else(|| {
             let bytes = backup.record.snapshot.size_bytes;
             BackupFileError(format!(
-                "{RECORD_FILE} records an invalid snapshot size of {bytes} bytes"
+                "{METADATA_FILE} records an invalid snapshot size of {bytes} bytes"
             ))
         })?;
         if expected_bytes != found_bytes {
@@ -101,14 +101,14 @@ impl Backup {
                 block_hashes::FILE
             )));
         }
-        Hashes::parse(&hashes)?;
+        BlockHashes::parse(&hashes)?;
         Ok(hashes)
     }
 
     /// Returns the names of all files that belong to the backup, starting with the metadata.
     pub fn files(&self) -> impl Iterator<Item = &str> {
         let others = self.record.sha256.keys().map(String::as_str);
-        std::iter::once(RECORD_FILE).chain(others)
+        std::iter::once(METADATA_FILE).chain(others)
     }
 
     #[must_use]

@@ -14,16 +14,16 @@ use std::sync::mpsc;
 pub const BLOCK_BYTES: usize = 64 * 1024;
 
 /// Hashes a stream block by block.
-pub struct Hasher {
+pub struct BlockHasher {
     block: blake3::Hasher,
     block_bytes: usize,
     total_bytes: u64,
     hashes: Vec<u8>,
 }
 
-impl Default for Hasher {
+impl Default for BlockHasher {
     fn default() -> Self {
-        Hasher {
+        BlockHasher {
             block: blake3::Hasher::new(),
             block_bytes: 0,
             total_bytes: 0,
@@ -32,7 +32,7 @@ impl Default for Hasher {
     }
 }
 
-impl Hasher {
+impl BlockHasher {
     pub fn update(&mut self, mut bytes: &[u8]) {
         self.total_bytes += bytes.len() as u64;
         while !bytes.is_empty() {
@@ -83,12 +83,12 @@ pub fn max_bytes(snapshot_bytes: u64) -> u64 {
 }
 
 /// The hashes of a snapshot, from `blocks.b3`.
-pub struct Hashes<'h> {
+pub struct BlockHashes<'h> {
     total_bytes: u64,
     hashes: &'h [[u8; 32]],
 }
 
-impl<'h> Hashes<'h> {
+impl<'h> BlockHashes<'h> {
     pub fn parse(file: &'h [u8]) -> Result<Self, BackupFileError> {
         let damaged = || BackupFileError(format!("{FILE} is corrupt"));
         let end_of_line = file.iter().position(|byte| *byte == b'\n');
@@ -104,13 +104,13 @@ impl<'h> Hashes<'h> {
         if !rest.is_empty() || hashes.len() as u64 != total_bytes.div_ceil(BLOCK_BYTES as u64) {
             return Err(damaged());
         }
-        Ok(Hashes {
+        Ok(BlockHashes {
             total_bytes,
             hashes,
         })
     }
 
-    pub fn of_block(&self, index: u64) -> Option<[u8; 32]> {
+    pub fn block_hash(&self, index: u64) -> Option<[u8; 32]> {
         self.hashes.get(usize::try_from(index).ok()?).copied()
     }
 
@@ -129,19 +129,19 @@ impl<'h> Hashes<'h> {
     }
 
     /// Returns the byte range of a block.
-    pub fn place(&self, index: usize) -> Range<u64> {
+    pub fn byte_range(&self, index: usize) -> Range<u64> {
         let start = index as u64 * BLOCK_BYTES as u64;
         start..(start + BLOCK_BYTES as u64).min(self.total_bytes)
     }
 
     /// Returns whether a block matches its hash. `buf` is scratch space.
-    pub(super) fn is_whole(
+    pub(super) fn is_intact(
         &self,
         snapshot: &dyn ReadAt,
         index: usize,
         buf: &mut Vec<u8>,
     ) -> io::Result<bool> {
-        let place = self.place(index);
+        let place = self.byte_range(index);
         buf.resize((place.end - place.start) as usize, 0);
         snapshot.read_exact_at(buf, place.start)?;
         Ok(Some(blake3::hash(buf).as_bytes()) == self.hashes.get(index))
@@ -150,22 +150,24 @@ impl<'h> Hashes<'h> {
 
 /// Returns the byte ranges of up to `at_most` corrupt or unreadable blocks. Fails if `hashes` is
 /// malformed. `progress` receives the number of bytes read, and can end the check early.
-pub fn damaged(
+pub fn find_corrupt_blocks(
     snapshot: &dyn ReadAt,
     hashes: &[u8],
     at_most: usize,
     progress: &mut dyn FnMut(u64) -> ControlFlow<()>,
 ) -> Result<Vec<Range<u64>>, BackupFileError> {
-    let hashes = Hashes::parse(hashes)?;
+    let hashes = BlockHashes::parse(hashes)?;
     let all = 0..hashes.len();
-    Ok(damaged_among(all, snapshot, &hashes, at_most, progress))
+    Ok(find_corrupt_blocks_in(
+        all, snapshot, &hashes, at_most, progress,
+    ))
 }
 
 /// Like [`damaged`], but only for the given blocks.
-pub fn damaged_among(
+pub fn find_corrupt_blocks_in(
     blocks: Range<usize>,
     snapshot: &dyn ReadAt,
-    hashes: &Hashes<'_>,
+    hashes: &BlockHashes<'_>,
     at_most: usize,
     progress: &mut dyn FnMut(u64) -> ControlFlow<()>,
 ) -> Vec<Range<u64>> {
@@ -175,7 +177,7 @@ pub fn damaged_among(
     let (mut buf, mut block) = (Vec::new(), Vec::new());
     for from in blocks.clone().step_by(AT_ONCE) {
         let to = (from + AT_ONCE).min(blocks.end);
-        let (start, end) = (hashes.place(from).start, hashes.place(to - 1).end);
+        let (start, end) = (hashes.byte_range(from).start, hashes.byte_range(to - 1).end);
         buf.resize((end - start) as usize, 0);
         let read = snapshot.read_exact_at(&mut buf, start);
         let mut blocks = buf.chunks(BLOCK_BYTES);
@@ -189,12 +191,12 @@ pub fn damaged_among(
                         return found;
                     }
                     hashes
-                        .is_whole(snapshot, index, &mut block)
+                        .is_intact(snapshot, index, &mut block)
                         .unwrap_or(false)
                 }
             };
             if !is_whole {
-                found.push(hashes.place(index));
+                found.push(hashes.byte_range(index));
                 if found.len() == at_most {
                     return found;
                 }
@@ -209,13 +211,13 @@ pub fn damaged_among(
 
 /// Returns whether all blocks were checked and are intact. Uses large reads on a single thread,
 /// which suits files that bypass the page cache.
-pub(crate) fn are_whole(
+pub(crate) fn all_blocks_intact(
     file: &dyn ReadAt,
-    hashes: &Hashes<'_>,
+    hashes: &BlockHashes<'_>,
     progress: &mut dyn FnMut(u64) -> ControlFlow<()>,
 ) -> bool {
     let mut is_stopped = false;
-    let damaged = damaged_among(0..hashes.len(), file, hashes, 1, &mut |bytes| {
+    let damaged = find_corrupt_blocks_in(0..hashes.len(), file, hashes, 1, &mut |bytes| {
         let next = progress(bytes);
         is_stopped = next.is_break();
         next
@@ -227,9 +229,9 @@ pub(crate) fn are_whole(
 /// range that any thread finds.
 pub fn first_difference(
     file: &(dyn ReadAt + Sync),
-    hashes: &Hashes<'_>,
+    hashes: &BlockHashes<'_>,
     progress: &mut dyn FnMut(u64) -> ControlFlow<()>,
-) -> Result<Option<Range<u64>>, NotCompared> {
+) -> Result<Option<Range<u64>>, BlockCompareError> {
     const MAX_THREADS: usize = 8;
     const AT_ONCE: usize = 64;
     let threads =
@@ -249,16 +251,16 @@ pub fn first_difference(
                     if from >= to {
                         break;
                     }
-                    let judged = |index| match hashes.is_whole(file, index, &mut buf) {
+                    let judged = |index| match hashes.is_intact(file, index, &mut buf) {
                         Ok(true) => None,
-                        Ok(false) => Some(Ok(hashes.place(index))),
-                        Err(error) => Some(Err(NotCompared::Read {
-                            offset_bytes: hashes.place(index).start,
+                        Ok(false) => Some(Ok(hashes.byte_range(index))),
+                        Err(error) => Some(Err(BlockCompareError::Read {
+                            offset_bytes: hashes.byte_range(index).start,
                             error,
                         })),
                     };
                     let different = (from..to).find_map(judged).transpose();
-                    let bytes = hashes.place(to - 1).end - hashes.place(from).start;
+                    let bytes = hashes.byte_range(to - 1).end - hashes.byte_range(from).start;
                     let _ = sender.send((bytes, different));
                 }
             });
@@ -267,7 +269,7 @@ pub fn first_difference(
         let mut found = Ok(None);
         for (bytes, different) in receiver {
             if progress(bytes).is_break() {
-                found = Err(NotCompared::Stopped);
+                found = Err(BlockCompareError::Stopped);
             }
             if let Ok(None) = found {
                 found = different;
@@ -281,7 +283,7 @@ pub fn first_difference(
 }
 
 #[derive(Debug)]
-pub enum NotCompared {
+pub enum BlockCompareError {
     Stopped,
     Read { offset_bytes: u64, error: io::Error },
 }
@@ -295,7 +297,7 @@ mod tests {
         hashes: &[u8],
         at_most: usize,
     ) -> Result<Vec<Range<u64>>, BackupFileError> {
-        damaged(
+        find_corrupt_blocks(
             snapshot,
             hashes,
             at_most,
@@ -308,10 +310,10 @@ mod tests {
         let bytes: Vec<u8> = (0..20_000_000u32)
             .map(|number| (number >> 7) as u8)
             .collect();
-        let mut hasher = Hasher::default();
+        let mut hasher = BlockHasher::default();
         hasher.update(&bytes);
         let hashes = hasher.finish();
-        let hashes = Hashes::parse(&hashes).unwrap();
+        let hashes = BlockHashes::parse(&hashes).unwrap();
         let mut seen_bytes = 0;
         let found = first_difference(&bytes, &hashes, &mut |bytes| {
             seen_bytes += bytes;
@@ -329,18 +331,18 @@ mod tests {
         let found = first_difference(&cut, &hashes, &mut |_| ControlFlow::Continue(()));
         let last = 20_000_000 / BLOCK_BYTES as u64 * BLOCK_BYTES as u64;
         assert!(
-            matches!(found, Err(NotCompared::Read { offset_bytes, .. }) if offset_bytes == last)
+            matches!(found, Err(BlockCompareError::Read { offset_bytes, .. }) if offset_bytes == last)
         );
         let stopped = first_difference(&bytes, &hashes, &mut |_| ControlFlow::Break(()));
-        assert!(matches!(stopped, Err(NotCompared::Stopped)));
+        assert!(matches!(stopped, Err(BlockCompareError::Stopped)));
     }
 
     #[test]
-    fn hashes_do_not_depend_on_how_the_bytes_come() {
+    fn hashes_are_independent_of_chunking() {
         let bytes: Vec<u8> = (0..200_000u32).map(|number| number as u8).collect();
-        let mut whole = Hasher::default();
+        let mut whole = BlockHasher::default();
         whole.update(&bytes);
-        let mut pieces = Hasher::default();
+        let mut pieces = BlockHasher::default();
         bytes.chunks(777).for_each(|piece| pieces.update(piece));
         let whole = whole.finish();
         assert_eq!(whole, pieces.finish());

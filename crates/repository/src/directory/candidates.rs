@@ -1,14 +1,14 @@
 //! Turns a repository's backups into retention and restore candidates, with their incarnations.
 
-use super::entry::{Entry, candidate_of};
+use super::entry::{RepositoryEntry, candidate_from_metadata};
 use super::error::RepositoryError;
 use super::names::snapshot_file;
 use crate::directory::compared_pages::ComparedSnapshot;
-use crate::directory::handle::{Locked, Repository};
-use change_log::{Database, EdgeError, has_same_past};
-use policy::incarnation::{Past, recorded_name, set_lives};
-use policy::metadata::Record;
-use policy::retention::rules::Candidate;
+use crate::directory::handle::{LockedRepository, Repository};
+use change_log::{IngestError, SourceDatabase, is_same_incarnation};
+use policy::incarnation::{HistoryComparison, assign_incarnations, incarnation_name};
+use policy::metadata::BackupMetadata;
+use policy::retention::rules::BackupCandidate;
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
 
@@ -16,9 +16,16 @@ impl Repository {
     /// Returns the backups among `entries`. Reads a few snapshot pages, calling `progress` as it
     /// goes.
     #[must_use]
-    pub fn candidates(&self, entries: &[Entry], progress: &dyn Fn()) -> Vec<Candidate> {
-        self.with_lives(
-            entries.iter().filter_map(Entry::candidate).collect(),
+    pub fn candidates(
+        &self,
+        entries: &[RepositoryEntry],
+        progress: &dyn Fn(),
+    ) -> Vec<BackupCandidate> {
+        self.with_incarnations(
+            entries
+                .iter()
+                .filter_map(RepositoryEntry::candidate)
+                .collect(),
             progress,
         )
     }
@@ -27,12 +34,12 @@ impl Repository {
     /// local one, whose cluster is then taken to be the running one and is protected as such.
     pub fn candidates_local_newest(
         &self,
-        entries: &[Entry],
+        entries: &[RepositoryEntry],
         progress: &dyn Fn(),
-    ) -> Vec<Candidate> {
+    ) -> Vec<BackupCandidate> {
         let local = entries.iter().filter(|entry| !entry.is_secondary);
         let local = local
-            .filter_map(Entry::candidate)
+            .filter_map(RepositoryEntry::candidate)
             .filter(|one| one.verified);
         let newest = local.map(|one| one.sequence).max();
         let candidates = entries.iter().filter_map(|entry| {
@@ -42,46 +49,56 @@ impl Repository {
             }
             Some(candidate)
         });
-        self.with_lives(candidates.collect(), progress)
+        self.with_incarnations(candidates.collect(), progress)
     }
 
-    fn with_lives(&self, mut candidates: Vec<Candidate>, progress: &dyn Fn()) -> Vec<Candidate> {
-        set_lives(&mut candidates, &|one, other| {
+    fn with_incarnations(
+        &self,
+        mut candidates: Vec<BackupCandidate>,
+        progress: &dyn Fn(),
+    ) -> Vec<BackupCandidate> {
+        assign_incarnations(&mut candidates, &|one, other| {
             progress();
-            let (one, other) = (self.snapshot_of(&one.name), self.snapshot_of(&other.name));
-            compared(&one, &other, &|_| ())
+            let (one, other) = (
+                self.snapshot_path(&one.name),
+                self.snapshot_path(&other.name),
+            );
+            compare_snapshots(&one, &other, &|_| ())
         });
         candidates
     }
 
-    fn snapshot_of(&self, name: &str) -> PathBuf {
+    fn snapshot_path(&self, name: &str) -> PathBuf {
         self.root().join(name).join(snapshot_file(name))
     }
 }
 
-impl Locked {
+impl LockedRepository {
     /// Returns the incarnation name for a new backup, whose `snapshot` is not published yet.
     ///
     /// Disk corruption must not be mistaken for a new incarnation. `on_damage` receives the name
     /// and problem of each corrupt backup found.
-    pub fn life_of(
+    pub fn determine_incarnation(
         &self,
-        new: &Record,
+        new: &BackupMetadata,
         (name, snapshot): (&str, &Path),
         progress: &dyn Fn(),
         on_damage: &dyn Fn(String, String),
     ) -> Result<Option<String>, RepositoryError> {
         let entries = self.entries()?;
-        let mut others: Vec<_> = entries.iter().filter_map(Entry::candidate).collect();
-        let candidate = candidate_of(name, new);
+        let mut others: Vec<_> = entries
+            .iter()
+            .filter_map(RepositoryEntry::candidate)
+            .collect();
+        let candidate = candidate_from_metadata(name, new);
         let found = Cell::new(None);
-        let life_among = |others: &[Candidate]| {
-            recorded_name(&candidate, &new.node, others, &|_, other| {
+        let life_among = |others: &[BackupCandidate]| {
+            incarnation_name(&candidate, &new.node, others, &|_, other| {
                 progress();
-                compared(snapshot, &self.snapshot_of(&other.name), &|kept| {
+                compare_snapshots(snapshot, &self.snapshot_path(&other.name), &|kept| {
                     let dir = self.root().join(&other.name);
                     if other.verified
-                        && let Some(problem) = kept.damage(&dir, progress)
+                        && let Some(problem) = kept.find_corruption(&dir, progress)
                     {
                         found.set(Some((other.name.clone(), problem)));
                     }
@@ -103,7 +120,7 @@ impl Locked {
             // which retention would remove once marked.
             let of_life = damaged.iter().filter(|(_, _, life)| *life == without);
             for (name, problem, _) in of_life {
-                self.set_damage(name, Some(problem.clone()))?;
+                self.set_corruption(name, Some(problem.clone()))?;
                 life.clone_from(&without);
             }
         }
@@ -112,23 +129,30 @@ impl Locked {
 }
 
 /// Compares two snapshots. Calls `in_doubt` with `other` if corruption could explain the result.
-fn compared(one: &Path, other: &Path, in_doubt: &dyn Fn(&ComparedSnapshot)) -> Past {
+fn compare_snapshots(
+    one: &Path,
+    other: &Path,
+    in_doubt: &dyn Fn(&ComparedSnapshot),
+) -> HistoryComparison {
     let Some((one, other)) = ComparedSnapshot::open(one).zip(ComparedSnapshot::open(other)) else {
-        return Past::Unreadable;
+        return HistoryComparison::Unreadable;
     };
-    let is_same = || -> Result<_, EdgeError> {
-        has_same_past(&Database::open(&one)?, &Database::open(&other)?)
+    let is_same = || -> Result<_, IngestError> {
+        is_same_incarnation(&SourceDatabase::open(&one)?, &SourceDatabase::open(&other)?)
     };
     let past = match is_same() {
-        Ok(Some(true)) => Past::Same,
-        Ok(Some(false)) => Past::Different,
-        Ok(None) => Past::Gone,
-        Err(_) => Past::Unreadable,
+        Ok(Some(true)) => HistoryComparison::Same,
+        Ok(Some(false)) => HistoryComparison::Different,
+        Ok(None) => HistoryComparison::Gone,
+        Err(_) => HistoryComparison::Unreadable,
     };
-    if matches!(past, Past::Different | Past::Unreadable) {
+    if matches!(
+        past,
+        HistoryComparison::Different | HistoryComparison::Unreadable
+    ) {
         in_doubt(&other);
     }
-    one.forget();
-    other.forget();
+    one.evict_from_cache();
+    other.evict_from_cache();
     past
 }

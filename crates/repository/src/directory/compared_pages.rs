@@ -1,9 +1,9 @@
 //! Tracks which blocks of a snapshot a comparison reads, so that they can be checked afterward.
 //! Disk corruption would otherwise look like a different incarnation.
 
-use super::backup::Backup;
-use crate::directory::block_hashes::{BLOCK_BYTES, Hashes};
-use disk::regular_file::LocalFile;
+use super::backup::StoredBackup;
+use crate::directory::block_hashes::{BLOCK_BYTES, BlockHashes};
+use disk::regular_file::RegularFile;
 use etcd_file::ReadAt;
 use rustix::fs::Advice;
 use std::cell::RefCell;
@@ -12,13 +12,13 @@ use std::io;
 use std::path::Path;
 
 pub(crate) struct ComparedSnapshot {
-    file: LocalFile,
+    file: RegularFile,
     read: RefCell<BTreeSet<usize>>,
 }
 
 impl ComparedSnapshot {
     pub(crate) fn open(path: &Path) -> Option<Self> {
-        let file = LocalFile::open(path).ok()?;
+        let file = RegularFile::open(path).ok()?;
         // Only a few pages are needed, and etcd needs the disk.
         let _ = rustix::fs::fadvise(&file, 0, None, Advice::Random);
         let read = RefCell::default();
@@ -26,18 +26,18 @@ impl ComparedSnapshot {
     }
 
     /// Describes the first corrupt block among those read. `dir` is the backup's directory.
-    pub(crate) fn damage(&self, dir: &Path, progress: &dyn Fn()) -> Option<String> {
-        let backup = Backup::read(dir, dir.file_name()?.to_str()?).ok()?;
+    pub(crate) fn find_corruption(&self, dir: &Path, progress: &dyn Fn()) -> Option<String> {
+        let backup = StoredBackup::read(dir, dir.file_name()?.to_str()?).ok()?;
         let hashes = backup.block_hashes().ok()?;
-        let hashes = Hashes::parse(&hashes).ok()?;
+        let hashes = BlockHashes::parse(&hashes).ok()?;
         let mut buf = Vec::new();
         let is_damaged = |block: &usize| {
             progress();
             // A read error may be transient, so it does not count as corruption.
-            matches!(hashes.is_whole(&self.file, *block, &mut buf), Ok(false))
+            matches!(hashes.is_intact(&self.file, *block, &mut buf), Ok(false))
         };
         let read = self.read.borrow();
-        let place = hashes.place(read.range(..hashes.len()).copied().find(is_damaged)?);
+        let place = hashes.byte_range(read.range(..hashes.len()).copied().find(is_damaged)?);
         Some(format!(
             "snapshot checksum mismatch at offsets {} to {}",
             place.start, place.end
@@ -45,7 +45,7 @@ impl ComparedSnapshot {
     }
 
     /// Evicts the file from the page cache, which etcd needs.
-    pub(super) fn forget(&self) {
+    pub(super) fn evict_from_cache(&self) {
         let _ = rustix::fs::fadvise(&self.file, 0, None, Advice::DontNeed);
     }
 }

@@ -5,9 +5,9 @@
 //! count as freed. FIEMAP marks an extent as shared without saying with whom; if only one file in
 //! the repository references it, it is shared with a file elsewhere.
 
-use crate::directory::entry::Entry;
+use crate::directory::entry::RepositoryEntry;
 use crate::directory::handle::Repository;
-use disk::regular_file::LocalFile;
+use disk::regular_file::RegularFile;
 use fiemap::FiemapExtentFlags;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -16,18 +16,18 @@ use std::ops::Range;
 use std::path::Path;
 
 /// The number of extents between progress reports.
-const PROGRESS_EACH: usize = 4096;
+const EXTENTS_PER_PROGRESS: usize = 4096;
 
 /// The disk extents that a repository's entries use.
 ///
 /// A backup may have tens of thousands of extents but shares most of them, so each is stored once,
 /// with the set of entries that reference it.
 #[derive(Debug, Default)]
-pub struct DiskUse {
+pub struct DiskUsage {
     /// The entry names, which `Holders` refers to by index.
     entries: Vec<String>,
     /// Sorted by disk offset, and non-overlapping.
-    parts: Vec<Part>,
+    parts: Vec<HeldExtent>,
     holders: Vec<Holders>,
     /// The size of each entry whose extents the filesystem does not report.
     without_ranges: BTreeMap<String, u64>,
@@ -37,26 +37,30 @@ pub struct DiskUse {
 type Holders = Vec<Range<u32>>;
 
 #[derive(Debug, Clone, Copy)]
-struct Part {
+struct HeldExtent {
     start: u64,
     end: u64,
-    /// An index into [`DiskUse::holders`].
+    /// An index into [`DiskUsage::holders`].
     holders: u32,
     /// Whether the filesystem marks the extent as shared.
     is_shared: bool,
 }
 
-impl DiskUse {
+impl DiskUsage {
     /// Reads all extents. Calls `progress` regularly, so that a slow disk does not appear hung.
     #[must_use]
-    pub fn of(repository: &Repository, entries: &[Entry], progress: &dyn Fn()) -> DiskUse {
-        let mut disk_use = DiskUse::default();
+    pub fn measure(
+        repository: &Repository,
+        entries: &[RepositoryEntry],
+        progress: &dyn Fn(),
+    ) -> DiskUsage {
+        let mut disk_use = DiskUsage::default();
         for (number, entry) in (0..).zip(entries) {
             progress();
             disk_use.entries.push(entry.name.clone());
             let dir = repository.root().join(&entry.name);
             let mut ranges = Vec::new();
-            let read = each_range(&dir, progress, &mut |start, end, is_shared| {
+            let read = for_each_extent(&dir, progress, &mut |start, end, is_shared| {
                 ranges.push((start..end, is_shared));
             });
             match read {
@@ -77,7 +81,7 @@ impl DiskUse {
         // Maps each existing holder set to the same set plus this entry.
         let mut with: BTreeMap<u32, u32> = BTreeMap::new();
         let mut known = std::mem::take(&mut self.parts).into_iter().peekable();
-        let mut parts = Parts::default();
+        let mut parts = ExtentList::default();
         let mut reached = 0;
         for (range, is_shared) in ranges {
             // Two files of an entry may share a range.
@@ -177,9 +181,9 @@ impl DiskUse {
 
 /// Extents in disk order. Adjacent ones with the same holders are coalesced.
 #[derive(Default)]
-struct Parts(Vec<Part>);
+struct ExtentList(Vec<HeldExtent>);
 
-impl Parts {
+impl ExtentList {
     fn push(&mut self, start: u64, end: u64, holders: u32, is_shared: bool) {
         match self.0.last_mut() {
             Some(last)
@@ -187,7 +191,7 @@ impl Parts {
             {
                 last.end = end;
             }
-            _ if start < end => self.0.push(Part {
+            _ if start < end => self.0.push(HeldExtent {
                 start,
                 end,
                 holders,
@@ -199,7 +203,7 @@ impl Parts {
 }
 
 /// Calls `see` with the start, end and shared flag of each extent of the files in `dir`.
-fn each_range(
+fn for_each_extent(
     dir: &Path,
     progress: &dyn Fn(),
     see: &mut dyn FnMut(u64, u64, bool),
@@ -214,7 +218,7 @@ fn each_range(
         }
         for (place, extent) in fiemap::Fiemap::new(File::open(&path)?).enumerate() {
             let extent = extent?;
-            if place % PROGRESS_EACH == 0 {
+            if place % EXTENTS_PER_PROGRESS == 0 {
                 progress();
             }
             if !extent.fe_flags.intersects(without_place) {
@@ -230,17 +234,17 @@ fn each_range(
 /// Accumulates the combined size of backups, using memory only for the extents that they do not
 /// share.
 #[derive(Debug, Default)]
-pub struct SharedSpace {
+pub struct CombinedUsage {
     /// Maps starts to ends. The ranges neither overlap nor touch.
     ranges: BTreeMap<u64, u64>,
     bytes: u64,
 }
 
-impl SharedSpace {
-    pub fn add(&mut self, repository: &Repository, entry: &Entry, progress: &dyn Fn()) {
+impl CombinedUsage {
+    pub fn add(&mut self, repository: &Repository, entry: &RepositoryEntry, progress: &dyn Fn()) {
         progress();
         let dir = repository.root().join(&entry.name);
-        let added = each_range(&dir, progress, &mut |start, end, _| {
+        let added = for_each_extent(&dir, progress, &mut |start, end, _| {
             self.add_range(start, end);
         });
         if added.is_err() {
@@ -273,7 +277,7 @@ impl SharedSpace {
 }
 
 /// Returns whether a file is known to have more than `most` extents.
-pub fn has_more_pieces_than(file: &LocalFile, most: usize) -> bool {
+pub fn has_more_extents_than(file: &RegularFile, most: usize) -> bool {
     let pieces = fiemap::Fiemap::new(file).take(most.saturating_add(1));
     pieces.map_while(Result::ok).count() > most
 }
@@ -283,10 +287,10 @@ mod tests {
     use super::*;
 
     /// Names the entries `a`, `b` and so on.
-    fn disk_use(entries: &[&[(u64, u64, bool)]]) -> DiskUse {
-        let mut disk_use = DiskUse {
+    fn disk_use(entries: &[&[(u64, u64, bool)]]) -> DiskUsage {
+        let mut disk_use = DiskUsage {
             without_ranges: BTreeMap::from([("t".into(), 7)]),
-            ..DiskUse::default()
+            ..DiskUsage::default()
         };
         for (number, ranges) in (0u8..).zip(entries) {
             let name = char::from(b'a' + number);
@@ -303,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn space_is_counted_once_in_whatever_order_it_is_added() {
+    fn combined_usage_is_order_independent() {
         let ranges = [
             (10, 20),
             (30, 40),
@@ -314,7 +318,7 @@ mod tests {
             (4, 11),
         ];
         for turn in 0..ranges.len() {
-            let mut space = SharedSpace::default();
+            let mut space = CombinedUsage::default();
             for place in 0..ranges.len() {
                 let (start, end) = ranges[(place + turn) % ranges.len()];
                 space.add_range(start, end);
@@ -325,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn what_several_share_is_used_once() {
+    fn shared_space_counts_once() {
         let others = [(90, 120, false), (50, 80, false), (200, 210, false)];
         assert_eq!(disk_use(&[&[(0, 100, false)], &others]).used_bytes(), 137);
     }
@@ -354,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn each_byte_counts_for_those_that_hold_it() {
+    fn usage_matches_bytewise_model() {
         const BYTES: u64 = 60;
         let mut seed = 1u64;
         let mut random = |below: u64| {
@@ -397,10 +401,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_known_of_many_backups_is_what_differs_between_them() {
+    fn memory_grows_only_with_unshared_extents() {
         const PIECES: u64 = 10_000;
         // The extents are not adjacent, and each backup relocates one more of them.
-        let mut disk_use = DiskUse::default();
+        let mut disk_use = DiskUsage::default();
         for backup in 0..100 {
             let moved = |piece| if piece < backup { PIECES * 9 } else { 0 };
             let pieces = (0..PIECES).map(|piece| {

@@ -1,18 +1,18 @@
 //! Classifies the entries of a repository.
 
-use super::backup::Backup;
-use super::names::{PARTIAL, RECORD_FILE, snapshot_file, time_of_name};
+use super::backup::StoredBackup;
+use super::names::{METADATA_FILE, PARTIAL_PREFIX, parse_backup_time, snapshot_file};
 use super::provenance::Provenance;
-use policy::metadata::{Level, Record};
-use policy::retention::rules::{Candidate, RecordedIncarnation};
+use policy::metadata::{BackupMetadata, Level};
+use policy::retention::rules::{BackupCandidate, RecordedIncarnation};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 /// A directory or file in a repository.
 #[derive(Debug, Clone)]
-pub struct Entry {
+pub struct RepositoryEntry {
     pub name: String,
-    pub kind: Kind,
+    pub kind: EntryKind,
     /// The disk space that the entry's files use, some of which may be shared.
     pub disk_bytes: u64,
     /// A held backup is never removed automatically.
@@ -26,8 +26,8 @@ pub struct Entry {
 }
 
 #[derive(Debug, Clone)]
-pub enum Kind {
-    Backup(Box<Backup>),
+pub enum EntryKind {
+    Backup(Box<StoredBackup>),
     /// A backup with corrupt or missing files, and the reason. It is never removed automatically,
     /// because it may be the only one left.
     Unreadable(String),
@@ -37,24 +37,26 @@ pub enum Kind {
     Partial,
 }
 
-impl Kind {
+impl EntryKind {
     /// Classifies an entry. A backup is named after a time, and contains metadata or a snapshot.
-    pub(super) fn of(path: &Path, name: &str) -> Kind {
-        if name.starts_with(PARTIAL) {
-            return Kind::Partial;
+    pub(super) fn detect(path: &Path, name: &str) -> EntryKind {
+        if name.starts_with(PARTIAL_PREFIX) {
+            return EntryKind::Partial;
         }
         let exists = |file: &str| path.join(file).symlink_metadata().is_ok();
-        if time_of_name(name).is_none() || !(exists(RECORD_FILE) || exists(&snapshot_file(name))) {
-            return Kind::Foreign;
+        if parse_backup_time(name).is_none()
+            || !(exists(METADATA_FILE) || exists(&snapshot_file(name)))
+        {
+            return EntryKind::Foreign;
         }
-        match Backup::open(path, name) {
-            Ok(backup) => Kind::Backup(Box::new(backup)),
-            Err(problem) => Kind::Unreadable(problem.0),
+        match StoredBackup::open(path, name) {
+            Ok(backup) => EntryKind::Backup(Box::new(backup)),
+            Err(problem) => EntryKind::Unreadable(problem.0),
         }
     }
 }
 
-impl Entry {
+impl RepositoryEntry {
     /// Returns whether this backup was taken elsewhere. It may belong to another cluster, so it
     /// must not be treated as a backup of this node.
     #[must_use]
@@ -64,24 +66,24 @@ impl Entry {
     }
 
     #[must_use]
-    pub fn backup(&self) -> Option<&Backup> {
+    pub fn backup(&self) -> Option<&StoredBackup> {
         match &self.kind {
-            Kind::Backup(backup) => Some(backup),
+            EntryKind::Backup(backup) => Some(backup),
             _ => None,
         }
     }
 
     #[must_use]
-    pub fn record(&self) -> Option<&Record> {
+    pub fn metadata(&self) -> Option<&BackupMetadata> {
         self.backup().map(|backup| &backup.record)
     }
 
     /// Returns the candidate for a readable backup. Its incarnation is a placeholder, which
     /// `candidates` fills in.
     #[must_use]
-    pub fn candidate(&self) -> Option<Candidate> {
-        let candidate = candidate_of(&self.name, self.record()?);
-        Some(Candidate {
+    pub fn candidate(&self) -> Option<BackupCandidate> {
+        let candidate = candidate_from_metadata(&self.name, self.metadata()?);
+        Some(BackupCandidate {
             held: self.held,
             disk_bytes: self.disk_bytes,
             ..candidate
@@ -91,11 +93,11 @@ impl Entry {
 
 /// Names the imported backups among `entries` for a message. Returns `None` if there are none.
 #[must_use]
-pub fn describe_imported(entries: &[Entry]) -> Option<String> {
+pub fn describe_imported(entries: &[RepositoryEntry]) -> Option<String> {
     const MAX_NAMED: usize = 3;
     let imported = entries.iter().filter(|entry| entry.is_imported());
     let described = imported.filter_map(|entry| {
-        let (how, node) = (entry.provenance?.name(), &entry.record()?.node);
+        let (how, node) = (entry.provenance?.name(), &entry.metadata()?.node);
         Some(format!("{} ({how}, from node {node:?})", entry.name))
     });
     let mut described: Vec<_> = described.collect();
@@ -107,8 +109,8 @@ pub fn describe_imported(entries: &[Entry]) -> Option<String> {
 }
 
 #[must_use]
-pub fn candidate_of(name: &str, record: &Record) -> Candidate {
-    Candidate {
+pub fn candidate_from_metadata(name: &str, record: &BackupMetadata) -> BackupCandidate {
+    BackupCandidate {
         name: name.into(),
         sequence: record.sequence,
         origin: record.origin.clone(),
@@ -121,7 +123,7 @@ pub fn candidate_of(name: &str, record: &Record) -> Candidate {
         recorded_life: record.life.as_ref().map(|first| RecordedIncarnation {
             node: record.node.clone(),
             first: first.clone(),
-            since: time_of_name(first).unwrap_or(record.started_at),
+            since: parse_backup_time(first).unwrap_or(record.started_at),
         }),
         keys: record.snapshot.total_keys,
         consistent_index: record.snapshot.consistent_index.filter(|index| *index > 0),

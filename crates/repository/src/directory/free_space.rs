@@ -7,17 +7,17 @@ const RESERVE_PERCENT: u64 = 15;
 const MAX_RESERVE_BYTES: u64 = 10 << 30;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Space {
+pub struct FilesystemSpace {
     /// The space that `df` reports as available.
     pub free_bytes: u64,
     pub total_bytes: u64,
 }
 
-impl Space {
-    pub fn at(dir: &Path) -> Result<Self, RepositoryError> {
+impl FilesystemSpace {
+    pub fn measure(dir: &Path) -> Result<Self, RepositoryError> {
         let stat = rustix::fs::statvfs(dir)
             .map_err(|error| RepositoryError::io("check the free space in", dir)(error.into()))?;
-        Ok(Space {
+        Ok(FilesystemSpace {
             free_bytes: stat.f_bavail.saturating_mul(stat.f_frsize),
             total_bytes: stat.f_blocks.saturating_mul(stat.f_frsize),
         })
@@ -26,7 +26,7 @@ impl Space {
     /// Returns whether there is space for the default tiered retention: a fifth of the filesystem
     /// is free, or backups are negligibly small. The kubelet reports disk pressure at a tenth.
     #[must_use]
-    pub fn has_room_for_history(&self, backup_bytes: u64) -> bool {
+    pub fn has_space_for_tiers(&self, backup_bytes: u64) -> bool {
         const PART: u64 = 5;
         const SMALL_PART: u64 = 1000;
         self.free_bytes >= self.total_bytes / PART || self.free_bytes / SMALL_PART >= backup_bytes
@@ -35,7 +35,7 @@ impl Space {
     /// Returns how many full-size backups fit in the tenth of the filesystem that the tiers may
     /// use.
     #[must_use]
-    pub fn fitting_history(&self, backup_bytes: u64) -> u64 {
+    pub fn tier_capacity(&self, backup_bytes: u64) -> u64 {
         const PART: u64 = 10;
         self.total_bytes / PART / backup_bytes.max(1)
     }
@@ -45,7 +45,7 @@ impl Space {
     }
 
     /// Returns whether `bytes` can be written without using the reserve.
-    pub fn has_room_for(&self, bytes: u64, reserve_bytes: Option<u64>) -> bool {
+    pub fn has_space_for(&self, bytes: u64, reserve_bytes: Option<u64>) -> bool {
         self.free_bytes >= self.reserve_bytes(reserve_bytes).saturating_add(bytes)
     }
 

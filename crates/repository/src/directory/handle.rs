@@ -1,20 +1,21 @@
 //! Opens, lists, locks and modifies a repository.
 
-use super::backup::Backup;
-use super::entry::{Entry, Kind, disk_bytes};
+use super::backup::StoredBackup;
+use super::entry::{EntryKind, RepositoryEntry, disk_bytes};
 use super::error::RepositoryError;
 use super::lock_file;
 use super::names::{
-    HOLD_FILE, LOCK_FILE, OTHER_ETCD, PARTIAL, RECORD_FILE, REMOVING, name_of, time_of_name,
+    ADDITIONAL_ETCD_PREFIX, HOLD_FILE, LOCK_FILE, METADATA_FILE, PARTIAL_PREFIX, REMOVING_PREFIX,
+    format_backup_name, parse_backup_time,
 };
-use super::provenance::{self, Identity, Provenance};
-use super::staging::Staging;
-use crate::directory::free_space::Space;
+use super::provenance::{self, Provenance, RepositoryIdentity};
+use super::staging::StagingDir;
+use crate::directory::free_space::FilesystemSpace;
 use crate::directory::tmpfs::is_in_memory;
 use disk::durable_file;
 use jiff::{SignedDuration, Timestamp};
-use policy::metadata::{Level, Record, is_origin};
-use policy::retention::tiers::history_origin;
+use policy::metadata::{BackupMetadata, Level, is_valid_origin};
+use policy::retention::tiers::tiered_origin;
 use std::fs::{File, Permissions};
 use std::io;
 use std::ops::Deref;
@@ -24,7 +25,7 @@ use std::sync::Arc;
 
 pub const DEFAULT_ROOT: &str = "/var/lib/etcd-auto-backup";
 
-const OWNER_RIGHTS: u32 = 0o700;
+const OWNER_RWX: u32 = 0o700;
 
 /// A directory with backups.
 #[derive(Debug, Clone)]
@@ -35,14 +36,14 @@ pub struct Repository {
 /// Exclusive write access to a repository, until it is dropped or the process exits. It owns the
 /// repository so that it can move to the disk thread.
 #[derive(Debug)]
-pub struct Locked {
+pub struct LockedRepository {
     repository: Repository,
     _file: File,
 }
 
 /// The result of removing the leftovers of crashed runs.
 #[derive(Debug, Default)]
-pub struct Swept {
+pub struct SweepOutcome {
     pub removed: Vec<String>,
     /// The names that could not be removed, with the errors.
     pub stuck: Vec<(String, io::Error)>,
@@ -60,14 +61,15 @@ impl Repository {
     /// Returns whether a backup run has assigned this repository an ID.
     pub fn has_identity(&self) -> Result<bool, RepositoryError> {
         let path = self.root.join(provenance::FILE);
-        let identity = Identity::read(&self.root).map_err(RepositoryError::io("read", &path))?;
+        let identity =
+            RepositoryIdentity::read(&self.root).map_err(RepositoryError::io("read", &path))?;
         Ok(identity.is_some())
     }
 
     /// Opens this node's repository, changing nothing except to restore the owner's permissions.
-    pub fn open_own(root: &Path) -> Result<Self, RepositoryError> {
+    pub fn open_as_owner(root: &Path) -> Result<Self, RepositoryError> {
         let repository = Repository::open(root)?;
-        repository.let_the_owner_in();
+        repository.restore_owner_permissions();
         Ok(repository)
     }
 
@@ -76,7 +78,7 @@ impl Repository {
         if !root.exists() {
             durable_file::create_dir_all(root).map_err(RepositoryError::io("create", root))?;
         }
-        let repository = Repository::open_own(root)?;
+        let repository = Repository::open_as_owner(root)?;
         let is_empty = std::fs::read_dir(root)
             .map_err(RepositoryError::io("list", root))?
             .next()
@@ -100,14 +102,14 @@ impl Repository {
     /// operation reports the error.
     ///
     /// Granting a capability instead would let the pods write anywhere.
-    fn let_the_owner_in(&self) {
+    fn restore_owner_permissions(&self) {
         let Ok(metadata) = std::fs::metadata(&self.root) else {
             return;
         };
         let mode = metadata.mode() & 0o7777;
         let is_own = metadata.uid() == rustix::process::geteuid().as_raw();
-        if is_own && mode & OWNER_RIGHTS != OWNER_RIGHTS {
-            let whole = Permissions::from_mode(mode | OWNER_RIGHTS);
+        if is_own && mode & OWNER_RWX != OWNER_RWX {
+            let whole = Permissions::from_mode(mode | OWNER_RWX);
             let _ = std::fs::set_permissions(&self.root, whole);
         }
     }
@@ -147,12 +149,12 @@ impl Repository {
     }
 
     /// Locks the repository. Fails immediately if another process holds the lock.
-    pub fn lock(&self) -> Result<Locked, RepositoryError> {
+    pub fn lock(&self) -> Result<LockedRepository, RepositoryError> {
         let file = lock_file::lock(&self.root.join(LOCK_FILE))?;
         let file = file.ok_or_else(|| RepositoryError::Locked {
             path: self.root.clone(),
         })?;
-        Ok(Locked {
+        Ok(LockedRepository {
             repository: self.clone(),
             _file: file,
         })
@@ -173,16 +175,16 @@ impl Repository {
 
     /// Returns the path of the nested repository for an additional etcd.
     #[must_use]
-    pub fn of_other_etcd(root: &Path, name: &str) -> PathBuf {
-        root.join(format!("{OTHER_ETCD}{name}"))
+    pub fn additional_etcd_root(root: &Path, name: &str) -> PathBuf {
+        root.join(format!("{ADDITIONAL_ETCD_PREFIX}{name}"))
     }
 
     /// Returns the name and nested repository of each additional etcd.
-    pub fn other_etcds(&self) -> Result<Vec<(String, Repository)>, RepositoryError> {
+    pub fn additional_etcds(&self) -> Result<Vec<(String, Repository)>, RepositoryError> {
         let mut others = Vec::new();
         for name in self.names()? {
             let root = self.root.join(&name);
-            if let Some(etcd) = other_etcd(&name, &root) {
+            if let Some(etcd) = additional_etcd_name(&name, &root) {
                 others.push((etcd.to_string(), Repository { root }));
             }
         }
@@ -190,8 +192,8 @@ impl Repository {
     }
 
     /// Returns this repository, followed by its nested ones.
-    pub fn with_other_etcds(self) -> Result<Vec<Repository>, RepositoryError> {
-        let others = self.other_etcds()?.into_iter();
+    pub fn with_additional_etcds(self) -> Result<Vec<Repository>, RepositoryError> {
+        let others = self.additional_etcds()?.into_iter();
         let mut all = vec![self];
         all.extend(others.map(|(_, repository)| repository));
         Ok(all)
@@ -199,28 +201,30 @@ impl Repository {
 
     /// Returns all entries, newest first: backups by sequence number, then the rest by name. Omits
     /// nested repositories and dotfiles, except staging directories.
-    pub fn entries(&self) -> Result<Vec<Entry>, RepositoryError> {
+    pub fn entries(&self) -> Result<Vec<RepositoryEntry>, RepositoryError> {
         let mut entries = Vec::new();
         let names = self.names()?;
         // Read after the names, because the first run writes it before it publishes its backup. If
         // it is unreadable, each run warns about that.
-        let identity = Identity::read(&self.root).ok().flatten();
+        let identity = RepositoryIdentity::read(&self.root).ok().flatten();
         for name in names {
             let path = self.root.join(&name);
-            if name.starts_with('.') && !name.starts_with(PARTIAL) {
+            if name.starts_with('.') && !name.starts_with(PARTIAL_PREFIX) {
                 continue;
             }
-            if other_etcd(&name, &path).is_some() {
+            if additional_etcd_name(&name, &path).is_some() {
                 continue;
             }
-            let kind = Kind::of(&path, &name);
+            let kind = EntryKind::detect(&path, &name);
             let provenance = match &kind {
-                Kind::Backup(backup) => Some(Provenance::of(&backup.record, identity.as_ref())),
+                EntryKind::Backup(backup) => {
+                    Some(Provenance::from_metadata(&backup.record, identity.as_ref()))
+                }
                 _ => None,
             };
             let is_secondary = provenance == Some(Provenance::Downloaded)
                 || provenance == Some(Provenance::Copied) && identity.is_some();
-            entries.push(Entry {
+            entries.push(RepositoryEntry {
                 provenance,
                 is_secondary,
                 disk_bytes: disk_bytes(&path),
@@ -230,14 +234,14 @@ impl Repository {
             });
         }
         entries.sort_by_key(|entry| {
-            let sequence = entry.record().map_or(0, |record| record.sequence);
+            let sequence = entry.metadata().map_or(0, |record| record.sequence);
             std::cmp::Reverse((sequence, entry.name.clone()))
         });
         Ok(entries)
     }
 
     /// Like [`entries`](Self::entries), but without imported backups.
-    pub fn local_entries(&self) -> Result<Vec<Entry>, RepositoryError> {
+    pub fn local_entries(&self) -> Result<Vec<RepositoryEntry>, RepositoryError> {
         let mut entries = self.entries()?;
         entries.retain(|entry| !entry.is_imported());
         Ok(entries)
@@ -245,7 +249,7 @@ impl Repository {
 
     /// Like [`entries`](Self::entries), but imported backups come last. On a new machine, they are
     /// all that is known about the cluster.
-    pub fn entries_local_first(&self) -> Result<Vec<Entry>, RepositoryError> {
+    pub fn entries_local_first(&self) -> Result<Vec<RepositoryEntry>, RepositoryError> {
         let mut entries = self.entries()?;
         entries.sort_by_key(|entry| entry.is_secondary);
         Ok(entries)
@@ -273,7 +277,9 @@ impl Repository {
 
     fn backup_dir(&self, name: &str) -> Result<PathBuf, RepositoryError> {
         let path = self.root.join(name);
-        if time_of_name(name).is_some() && !matches!(Kind::of(&path, name), Kind::Foreign) {
+        if parse_backup_time(name).is_some()
+            && !matches!(EntryKind::detect(&path, name), EntryKind::Foreign)
+        {
             return Ok(path);
         }
         Err(RepositoryError::NoBackup {
@@ -287,28 +293,28 @@ impl Repository {
         durable_file::sync_dir(&path).map_err(RepositoryError::io("sync", &path))
     }
 
-    pub fn space(&self) -> Result<Space, RepositoryError> {
-        Space::at(&self.root)
+    pub fn space(&self) -> Result<FilesystemSpace, RepositoryError> {
+        FilesystemSpace::measure(&self.root)
     }
 }
 
-fn replace_record(backup: &Path, record: &Record) -> Result<(), RepositoryError> {
-    let place = backup.join(RECORD_FILE);
+fn replace_metadata(backup: &Path, record: &BackupMetadata) -> Result<(), RepositoryError> {
+    let place = backup.join(METADATA_FILE);
     let json = record.to_json().map_err(io::Error::other);
     json.and_then(|json| durable_file::replace(&place, &json))
         .map_err(RepositoryError::io("write", &place))
 }
 
 /// Returns the etcd's name if `path` is a nested repository. Symlinks do not count.
-fn other_etcd<'n>(name: &'n str, path: &Path) -> Option<&'n str> {
+fn additional_etcd_name<'n>(name: &'n str, path: &Path) -> Option<&'n str> {
     let etcd = name
-        .strip_prefix(OTHER_ETCD)
-        .filter(|etcd| is_origin(etcd))?;
+        .strip_prefix(ADDITIONAL_ETCD_PREFIX)
+        .filter(|etcd| is_valid_origin(etcd))?;
     let metadata = path.symlink_metadata().ok()?;
     metadata.is_dir().then_some(etcd)
 }
 
-impl Deref for Locked {
+impl Deref for LockedRepository {
     type Target = Repository;
 
     fn deref(&self) -> &Repository {
@@ -316,16 +322,16 @@ impl Deref for Locked {
     }
 }
 
-impl Locked {
+impl LockedRepository {
     /// Removes the leftovers of crashed runs. Failures to remove one are reported, but are not
     /// fatal.
-    pub fn sweep(&self) -> Result<Swept, RepositoryError> {
-        let mut swept = Swept::default();
+    pub fn sweep(&self) -> Result<SweepOutcome, RepositoryError> {
+        let mut swept = SweepOutcome::default();
         for name in self.names()? {
             let path = self.root.join(&name);
-            let result = if name.starts_with(PARTIAL) {
-                durable_file::remove_dir(&path)
-            } else if let Some(backup) = name.strip_prefix(REMOVING) {
+            let result = if name.starts_with(PARTIAL_PREFIX) {
+                durable_file::remove_recursive(&path)
+            } else if let Some(backup) = name.strip_prefix(REMOVING_PREFIX) {
                 self.finish_removal(&path, backup).map(drop)
             } else {
                 continue;
@@ -339,41 +345,42 @@ impl Locked {
     }
 
     /// Starts a backup whose name sorts after all existing ones. Also returns its sequence number.
-    pub fn begin(self: &Arc<Self>, now: Timestamp) -> Result<(Staging, u64), RepositoryError> {
+    pub fn begin(self: &Arc<Self>, now: Timestamp) -> Result<(StagingDir, u64), RepositoryError> {
         let mut newest: Option<Timestamp> = None;
         let mut sequence = 0;
         for entry in self.entries()? {
-            newest = newest.max(time_of_name(&entry.name));
-            sequence = sequence.max(entry.record().map_or(0, |record| record.sequence));
+            newest = newest.max(parse_backup_time(&entry.name));
+            sequence = sequence.max(entry.metadata().map_or(0, |record| record.sequence));
         }
         // Names must increase even if the clock is set back.
         let after_newest =
             newest.and_then(|newest| newest.checked_add(SignedDuration::from_secs(1)).ok());
-        let name = name_of(after_newest.map_or(now, |after| after.max(now)));
-        let dir = self.root().join(format!("{PARTIAL}{name}"));
-        let staging = Staging::in_repository(self.clone(), self.root().join(&name), name, dir)?;
+        let name = format_backup_name(after_newest.map_or(now, |after| after.max(now)));
+        let dir = self.root().join(format!("{PARTIAL_PREFIX}{name}"));
+        let staging = StagingDir::in_repository(self.clone(), self.root().join(&name), name, dir)?;
         // Once the sequence number saturates, names determine the order.
         Ok((staging, sequence.saturating_add(1)))
     }
 
     /// Records that a new backup is taken in this repository, and returns the repository ID.
-    pub fn register(&self, new: &Record) -> Result<String, RepositoryError> {
+    pub fn register(&self, new: &BackupMetadata) -> Result<String, RepositoryError> {
         let local = self.local_entries()?;
-        let local = local.iter().rev().filter_map(Entry::record);
+        let local = local.iter().rev().filter_map(RepositoryEntry::metadata);
         let path = self.root.join(provenance::FILE);
-        Identity::register(&self.root, local, new).map_err(RepositoryError::io("update", &path))
+        RepositoryIdentity::register(&self.root, local, new)
+            .map_err(RepositoryError::io("update", &path))
     }
 
-    pub(crate) fn begin_copy(self: &Arc<Self>, name: &str) -> Result<Staging, RepositoryError> {
-        let dir = self.root().join(format!("{PARTIAL}{name}"));
-        Staging::in_repository(self.clone(), self.root().join(name), name.into(), dir)
+    pub(crate) fn begin_copy(self: &Arc<Self>, name: &str) -> Result<StagingDir, RepositoryError> {
+        let dir = self.root().join(format!("{PARTIAL_PREFIX}{name}"));
+        StagingDir::in_repository(self.clone(), self.root().join(name), name.into(), dir)
     }
 
     /// Hides a backup atomically and then deletes its files. Returns `false`, and keeps the backup,
     /// if it was held in the meantime.
     pub fn remove(&self, name: &str) -> Result<bool, RepositoryError> {
         let path = self.root.join(name);
-        let hidden = self.root.join(format!("{REMOVING}{name}"));
+        let hidden = self.root.join(format!("{REMOVING_PREFIX}{name}"));
         durable_file::rename(&path, &hidden).map_err(RepositoryError::io("rename", &path))?;
         durable_file::sync_dir(&self.root).map_err(RepositoryError::io("sync", &self.root))?;
         self.finish_removal(&hidden, name)
@@ -381,9 +388,9 @@ impl Locked {
     }
 
     /// Promotes a backup to tiered retention. Only its metadata changes.
-    pub fn make_history(&self, name: &str) -> Result<(), RepositoryError> {
+    pub fn promote_to_tiered(&self, name: &str) -> Result<(), RepositoryError> {
         let path = self.backup_dir(name)?;
-        let Kind::Backup(backup) = Kind::of(&path, name) else {
+        let EntryKind::Backup(backup) = EntryKind::detect(&path, name) else {
             return Err(RepositoryError::NoBackup {
                 root: self.root.clone(),
                 name: name.into(),
@@ -391,31 +398,31 @@ impl Locked {
         };
         let mut record = backup.record;
         record.history_of = Some(record.origin.clone());
-        record.origin = history_origin(&record.origin);
-        replace_record(&path, &record)
+        record.origin = tiered_origin(&record.origin);
+        replace_metadata(&path, &record)
     }
 
     /// Marks a backup as corrupt, or with `None` as byte-for-byte intact again.
-    pub(crate) fn set_damage(
+    pub(crate) fn set_corruption(
         &self,
         name: &str,
         damage: Option<String>,
     ) -> Result<(), RepositoryError> {
         let path = self.root.join(name);
-        let backup = Backup::read(&path, name).map_err(io::Error::other);
+        let backup = StoredBackup::read(&path, name).map_err(io::Error::other);
         let mut record = backup
             .map_err(RepositoryError::io("read the metadata of", &path))?
             .record;
         if record.damage == damage {
             return Ok(());
         }
-        record.verified = match (&damage, record.flaw()) {
+        record.verified = match (&damage, record.source_defect()) {
             (Some(_), _) => Vec::new(),
             (None, Some(_)) => vec![Level::Trailer, Level::Structure],
             (None, None) => vec![Level::Trailer, Level::Structure, Level::Content],
         };
         record.damage = damage;
-        replace_record(&path, &record)
+        replace_metadata(&path, &record)
     }
 
     /// Deletes a hidden backup unless it is held. Holding needs no lock: the hold either precedes
@@ -425,7 +432,7 @@ impl Locked {
             durable_file::publish(hidden, &self.root.join(name))?;
             return Ok(false);
         }
-        durable_file::remove_dir(hidden)?;
+        durable_file::remove_recursive(hidden)?;
         Ok(true)
     }
 }

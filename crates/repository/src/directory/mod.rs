@@ -4,7 +4,7 @@
 //! A backup run works in a hidden directory that a single rename publishes, so every listed backup
 //! is complete. The next run removes whatever a crash leaves behind.
 //!
-//! Reading or holding a backup needs no lock. All other changes require [`Locked`].
+//! Reading or holding a backup needs no lock. All other changes require [`LockedRepository`].
 //!
 //! Listing and retention trust the metadata, and check only that the files exist and the snapshot
 //! has the right length, because reading every backup each time would disturb etcd.
@@ -29,14 +29,14 @@ mod server_lock;
 mod staging;
 mod tmpfs;
 
-pub use backup::Backup;
-pub(crate) use backup::MAX_RECORD_BYTES;
-pub use entry::{Entry, Kind, candidate_of, describe_imported};
+pub(crate) use backup::MAX_METADATA_BYTES;
+pub use backup::StoredBackup;
+pub use entry::{EntryKind, RepositoryEntry, candidate_from_metadata, describe_imported};
 pub use error::{BackupFileError, RepositoryError};
-pub use free_space::Space;
-pub use handle::{DEFAULT_ROOT, Locked, Repository, Swept};
-pub use names::{name_of, time_of_name};
+pub use free_space::FilesystemSpace;
+pub use handle::{DEFAULT_ROOT, LockedRepository, Repository, SweepOutcome};
+pub use names::{format_backup_name, parse_backup_time};
 pub use provenance::Provenance;
 pub(crate) use provenance::UNKNOWN_REPOSITORY;
-pub use server_lock::Seat;
-pub use staging::Staging;
+pub use server_lock::ServerLock;
+pub use staging::StagingDir;

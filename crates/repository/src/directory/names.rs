@@ -3,30 +3,30 @@
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
-pub const RECORD_FILE: &str = "backup.json";
+pub const METADATA_FILE: &str = "backup.json";
 /// An empty file in a backup's directory that marks it as held.
 pub(crate) const HOLD_FILE: &str = "hold";
-pub(crate) const PARTIAL: &str = ".partial-";
-pub(crate) const REMOVING: &str = ".removing-";
+pub(crate) const PARTIAL_PREFIX: &str = ".partial-";
+pub(crate) const REMOVING_PREFIX: &str = ".removing-";
 pub(crate) const LOCK_FILE: &str = ".lock";
 /// Locked by the repository's backup server.
-pub(crate) const SEAT_FILE: &str = ".server";
+pub(crate) const SERVER_LOCK_FILE: &str = ".server";
 /// Locked by a server that asks the current one to hand over the repository.
 pub(crate) const CLAIM_FILE: &str = ".server-claimed";
 /// The prefix of an additional etcd's nested repository.
-pub(crate) const OTHER_ETCD: &str = "etcd-";
+pub(crate) const ADDITIONAL_ETCD_PREFIX: &str = "etcd-";
 const NAME_FORMAT: &str = "%Y-%m-%d_%H%M%S";
 
 /// Returns the name of a backup started at `time`.
 #[must_use]
-pub fn name_of(time: Timestamp) -> String {
+pub fn format_backup_name(time: Timestamp) -> String {
     time.to_zoned(TimeZone::UTC)
         .strftime(NAME_FORMAT)
         .to_string()
 }
 
 /// Returns the time in a backup name, or `None` if the name is not one.
-pub fn time_of_name(name: &str) -> Option<Timestamp> {
+pub fn parse_backup_time(name: &str) -> Option<Timestamp> {
     let time = jiff::civil::DateTime::strptime(NAME_FORMAT, name).ok()?;
     Some(time.to_zoned(TimeZone::UTC).ok()?.timestamp())
 }
@@ -35,12 +35,12 @@ pub fn snapshot_file(name: &str) -> String {
     format!("snapshot_{name}.db")
 }
 
-const ARCHIVE: &str = "static_kuberesources_";
+const ARCHIVE_PREFIX: &str = "static_kuberesources_";
 
 pub fn archive_file(name: &str) -> String {
-    format!("{ARCHIVE}{name}.tar.gz")
+    format!("{ARCHIVE_PREFIX}{name}.tar.gz")
 }
 
 pub fn is_archive_file(name: &str) -> bool {
-    name.starts_with(ARCHIVE)
+    name.starts_with(ARCHIVE_PREFIX)
 }

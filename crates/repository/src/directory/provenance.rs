@@ -6,7 +6,7 @@
 
 use disk::durable_file;
 use disk::regular_file::read_small;
-use policy::metadata::Record;
+use policy::metadata::BackupMetadata;
 use ring::rand::{SecureRandom, SystemRandom};
 use serde::{Deserialize, Serialize};
 use std::io;
@@ -43,14 +43,19 @@ impl Provenance {
     }
 
     /// `identity` is `None` until the first run that records one, and while it is unreadable.
-    pub(super) fn of(record: &Record, identity: Option<&Identity>) -> Self {
+    pub(super) fn from_metadata(
+        record: &BackupMetadata,
+        identity: Option<&RepositoryIdentity>,
+    ) -> Self {
         if record.is_brought {
             return Provenance::Downloaded;
         }
         let is_local = match (&record.repository_id, identity) {
             (Some(id), Some(identity)) => *id == identity.id || identity.previous_ids.contains(id),
             (Some(_), None) => false,
-            (None, Some(identity)) => identity.sources.contains(&Source::of(record)),
+            (None, Some(identity)) => identity
+                .sources
+                .contains(&NodeAndCluster::from_metadata(record)),
             // Older versions recorded nothing, and an upgrade must not stop their uploads.
             (None, None) => true,
         };
@@ -64,7 +69,7 @@ impl Provenance {
 
 /// The content of [`FILE`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Identity {
+pub(super) struct RepositoryIdentity {
     id: String,
     /// An administrator adds IDs here to adopt the backups of a directory that lost this file.
     #[serde(default)]
@@ -72,25 +77,25 @@ pub(super) struct Identity {
     /// What has been backed up here. This identifies backups without a repository ID: an older
     /// version does not write it, and drops it when it rewrites metadata.
     #[serde(default)]
-    sources: Vec<Source>,
+    sources: Vec<NodeAndCluster>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Source {
+struct NodeAndCluster {
     node: String,
     cluster_id: String,
 }
 
-impl Source {
-    fn of(record: &Record) -> Self {
-        Source {
+impl NodeAndCluster {
+    fn from_metadata(record: &BackupMetadata) -> Self {
+        NodeAndCluster {
             node: record.node.clone(),
             cluster_id: record.member.cluster_id.clone(),
         }
     }
 }
 
-impl Identity {
+impl RepositoryIdentity {
     /// Returns `None` if the file is missing. A corrupt file is an error, so that it is reported
     /// and left for repair instead of being replaced by a new ID.
     pub(super) fn read(root: &Path) -> io::Result<Option<Self>> {
@@ -109,7 +114,7 @@ impl Identity {
         let mut bytes = [0; 16];
         let filled = SystemRandom::new().fill(&mut bytes);
         filled.map_err(|_| io::Error::other("cannot generate random bytes"))?;
-        Ok(Identity {
+        Ok(RepositoryIdentity {
             id: hex(&bytes),
             previous_ids: Vec::new(),
             sources: Vec::new(),
@@ -120,12 +125,14 @@ impl Identity {
     /// the backups that have counted as local so far, oldest first. The caller holds the lock.
     pub(super) fn register<'r>(
         root: &Path,
-        local: impl Iterator<Item = &'r Record>,
-        new: &'r Record,
+        local: impl Iterator<Item = &'r BackupMetadata>,
+        new: &'r BackupMetadata,
     ) -> io::Result<String> {
-        let stored = Identity::read(root)?;
-        let mut identity = stored.clone().map_or_else(Identity::generate, Ok)?;
-        for source in local.chain([new]).map(Source::of) {
+        let stored = RepositoryIdentity::read(root)?;
+        let mut identity = stored
+            .clone()
+            .map_or_else(RepositoryIdentity::generate, Ok)?;
+        for source in local.chain([new]).map(NodeAndCluster::from_metadata) {
             if !identity.sources.contains(&source) {
                 identity.sources.push(source);
             }

@@ -5,28 +5,28 @@
 
 use super::error::RepositoryError;
 use super::lock_file;
-use super::names::{CLAIM_FILE, SEAT_FILE};
+use super::names::{CLAIM_FILE, SERVER_LOCK_FILE};
 use crate::directory::handle::Repository;
 use std::fs::File;
 use std::path::Path;
 
 /// Makes this process the repository's server, until it is dropped or the process exits.
 #[derive(Debug)]
-pub struct Seat {
+pub struct ServerLock {
     _file: File,
 }
 
-impl Seat {
+impl ServerLock {
     /// Acquires the lock, creating the repository if needed. Returns `None` if it is already held.
-    pub fn take(root: &Path) -> Result<Option<Seat>, RepositoryError> {
+    pub fn try_acquire(root: &Path) -> Result<Option<ServerLock>, RepositoryError> {
         let repository = Repository::create(root)?;
-        let path = repository.root().join(SEAT_FILE);
-        Ok(lock_file::lock(&path)?.map(|file| Seat { _file: file }))
+        let path = repository.root().join(SERVER_LOCK_FILE);
+        Ok(lock_file::lock(&path)?.map(|file| ServerLock { _file: file }))
     }
 
     /// Asks the current server to release the lock, for as long as the result is kept.
-    pub fn claim(root: &Path) -> Result<Option<Seat>, RepositoryError> {
-        Ok(lock_file::lock(&root.join(CLAIM_FILE))?.map(|file| Seat { _file: file }))
+    pub fn claim(root: &Path) -> Result<Option<ServerLock>, RepositoryError> {
+        Ok(lock_file::lock(&root.join(CLAIM_FILE))?.map(|file| ServerLock { _file: file }))
     }
 
     /// Returns whether another process is claiming the lock. Creates no files.
@@ -35,7 +35,7 @@ impl Seat {
     }
 
     /// Returns whether another process holds the lock. Creates no files.
-    pub fn is_taken(root: &Path) -> Result<bool, RepositoryError> {
-        lock_file::is_locked(&root.join(SEAT_FILE))
+    pub fn is_held(root: &Path) -> Result<bool, RepositoryError> {
+        lock_file::is_locked(&root.join(SERVER_LOCK_FILE))
     }
 }

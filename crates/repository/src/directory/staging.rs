@@ -1,7 +1,7 @@
 //! Stages a backup in a hidden directory until it is published.
 
 use super::error::RepositoryError;
-use super::names::time_of_name;
+use super::names::parse_backup_time;
 use disk::durable_file;
 use disk::hidden_dir::HiddenDir;
 use std::any::Any;
@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// The hidden directory of an unpublished backup. It is removed on drop unless published.
-pub struct Staging {
+pub struct StagingDir {
     name: String,
     dir: PathBuf,
     place: PathBuf,
@@ -20,7 +20,7 @@ pub struct Staging {
     _hidden: Option<HiddenDir>,
 }
 
-impl Staging {
+impl StagingDir {
     pub(super) fn in_repository(
         lock: Arc<dyn Any + Send + Sync>,
         place: PathBuf,
@@ -28,7 +28,7 @@ impl Staging {
         dir: PathBuf,
     ) -> Result<Self, RepositoryError> {
         durable_file::create_dir(&dir).map_err(RepositoryError::io("create", &dir))?;
-        Ok(Staging {
+        Ok(StagingDir {
             place,
             name,
             dir,
@@ -42,10 +42,10 @@ impl Staging {
     pub(crate) fn beside(place: &Path, name: &str) -> Result<Self, RepositoryError> {
         let parent = place.parent().unwrap_or(place);
         let hidden = HiddenDir::create(parent, name, ".partial-", |name| {
-            time_of_name(name).is_some()
+            parse_backup_time(name).is_some()
         });
         let hidden = hidden.map_err(RepositoryError::io("create a directory in", parent))?;
-        Ok(Staging {
+        Ok(StagingDir {
             name: name.into(),
             dir: hidden.path.clone(),
             place: place.into(),
@@ -72,7 +72,7 @@ impl Staging {
 
     /// Returns the backup's directory after publication.
     #[must_use]
-    pub fn place(&self) -> &Path {
+    pub fn final_path(&self) -> &Path {
         &self.place
     }
 
@@ -93,11 +93,11 @@ impl Staging {
     /// Removes the directory. If that fails, the next run in the repository does it.
     pub fn discard(mut self) {
         self.is_finished = true;
-        let _ = durable_file::remove_dir(&self.dir);
+        let _ = durable_file::remove_recursive(&self.dir);
     }
 }
 
-impl Drop for Staging {
+impl Drop for StagingDir {
     fn drop(&mut self) {
         if self.is_finished {
             return;
@@ -107,12 +107,12 @@ impl Drop for Staging {
             Some(lock) => {
                 let dir = self.dir.clone();
                 std::thread::spawn(move || {
-                    let _ = durable_file::remove_dir(&dir);
+                    let _ = durable_file::remove_recursive(&dir);
                     drop(lock);
                 });
             }
             None => {
-                let _ = durable_file::remove_dir(&self.dir);
+                let _ = durable_file::remove_recursive(&self.dir);
             }
         }
     }

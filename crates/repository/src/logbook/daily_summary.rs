@@ -1,14 +1,17 @@
 //! Summarizes a day's events in a single line of bounded size.
 
-use super::event::{At, Backup, Copied, CopyFailure, DAY, Event, Failure, line_of};
-use crate::logbook::resource_sizes::{NAMED, Sizes};
+use super::event::{
+    BackupEvent, DAY_KIND, FailureEvent, LogbookEvent, Timestamped, UploadEvent,
+    UploadFailureEvent, encode_line,
+};
+use crate::logbook::resource_sizes::{MAX_NAMED_RESOURCES, ResourceSizes};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// The maximum length of a summary. Together with `KEPT_DAYS`, it bounds the file size.
-pub const MAX_BYTES: usize = 9 << 10;
+/// The maximum length of a summary. Together with `RETAINED_DAYS`, it bounds the file size.
+pub const MAX_SUMMARY_BYTES: usize = 9 << 10;
 const MAX_EVENTS: usize = 16;
 /// Events from later versions can have any length.
 const MAX_EVENT_BYTES: usize = 512;
@@ -17,24 +20,24 @@ const MAX_REASONS: usize = 32;
 const OTHER_REASON: &str = "other";
 
 /// A raw logbook line, including any fields from later versions.
-pub type Object = serde_json::Map<String, Value>;
+pub type RawLogbookLine = serde_json::Map<String, Value>;
 
 /// The summary of one UTC day.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Day {
+pub struct DailySummary {
     #[serde(skip_serializing_if = "is_default")]
-    pub backups: Backups,
+    pub backups: BackupTotals,
     #[serde(skip_serializing_if = "is_default")]
-    pub failures: Failures,
+    pub failures: FailureTotals,
     #[serde(skip_serializing_if = "is_default")]
-    pub copies: Copies,
+    pub copies: UploadTotals,
     /// The day's last measurement.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub sizes: Option<At<Sizes>>,
+    pub sizes: Option<Timestamped<ResourceSizes>>,
     /// Rare events and those from later versions, verbatim.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub events: Vec<Object>,
+    pub events: Vec<RawLogbookLine>,
     /// The number of events that did not fit in `events`.
     #[serde(skip_serializing_if = "is_default")]
     pub more_events: u64,
@@ -42,39 +45,39 @@ pub struct Day {
     pub damaged_lines: u64,
     /// Fields from later versions.
     #[serde(flatten)]
-    pub other: Object,
+    pub other: RawLogbookLine,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Backups {
+pub struct BackupTotals {
     pub count: u64,
     /// The total duration.
     pub took_ms: u64,
     pub longest_ms: u64,
     pub written_bytes: u64,
-    pub last: Option<At<Backup>>,
+    pub last: Option<Timestamped<BackupEvent>>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Failures {
+pub struct FailureTotals {
     pub count: u64,
     /// The number of failures per reason.
     pub reasons: BTreeMap<String, u64>,
-    pub last: Option<At<Failure>>,
+    pub last: Option<Timestamped<FailureEvent>>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Copies {
+pub struct UploadTotals {
     pub count: u64,
     pub sent_bytes: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub last: Option<At<Copied>>,
+    pub last: Option<Timestamped<UploadEvent>>,
     pub failures: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub last_failure: Option<At<CopyFailure>>,
+    pub last_failure: Option<Timestamped<UploadFailureEvent>>,
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
@@ -85,26 +88,26 @@ fn add(sum: &mut u64, more: u64) {
     *sum = sum.saturating_add(more);
 }
 
-fn keep_last<T>(last: &mut Option<At<T>>, other: Option<At<T>>) {
-    let at = |one: &Option<At<T>>| one.as_ref().map(|one| one.at);
+fn keep_last<T>(last: &mut Option<Timestamped<T>>, other: Option<Timestamped<T>>) {
+    let at = |one: &Option<Timestamped<T>>| one.as_ref().map(|one| one.at);
     if at(&other) >= at(last) {
         *last = other;
     }
 }
 
-impl Day {
+impl DailySummary {
     /// Adds an event or another summary of the same day. Unrecognized lines are kept verbatim.
-    pub fn add(&mut self, line: Object) {
+    pub fn add(&mut self, line: RawLogbookLine) {
         let value = Value::Object(line);
-        if value.get("kind").is_some_and(|kind| kind == DAY) {
-            match Day::deserialize(&value) {
+        if value.get("kind").is_some_and(|kind| kind == DAY_KIND) {
+            match DailySummary::deserialize(&value) {
                 Ok(day) => self.merge(day),
                 Err(_) => add(&mut self.damaged_lines, 1),
             }
             return;
         }
-        match At::<Event>::deserialize(&value) {
-            Ok(At { at, what }) if self.count(at, &what) => {}
+        match Timestamped::<LogbookEvent>::deserialize(&value) {
+            Ok(Timestamped { at, what }) if self.count(at, &what) => {}
             _ => {
                 if let Value::Object(line) = value {
                     self.add_event(line);
@@ -114,37 +117,42 @@ impl Day {
     }
 
     /// Adds a frequent event to the totals. Returns `false` for rare events.
-    fn count(&mut self, at: Timestamp, event: &Event) -> bool {
+    fn count(&mut self, at: Timestamp, event: &LogbookEvent) -> bool {
         match event.clone() {
-            Event::Backup(what) => {
+            LogbookEvent::Backup(what) => {
                 let backups = &mut self.backups;
                 add(&mut backups.count, 1);
                 add(&mut backups.took_ms, what.took_ms);
                 add(&mut backups.written_bytes, what.written_bytes);
                 backups.longest_ms = backups.longest_ms.max(what.took_ms);
-                keep_last(&mut backups.last, Some(At { at, what }));
+                keep_last(&mut backups.last, Some(Timestamped { at, what }));
             }
-            Event::Failure(what) => {
+            LogbookEvent::Failure(what) => {
                 add(&mut self.failures.count, 1);
                 self.failures.add_reason(what.reason.clone(), 1);
-                keep_last(&mut self.failures.last, Some(At { at, what }));
+                keep_last(&mut self.failures.last, Some(Timestamped { at, what }));
             }
-            Event::Copy(what) => {
+            LogbookEvent::Copy(what) => {
                 add(&mut self.copies.count, 1);
                 add(&mut self.copies.sent_bytes, what.sent_bytes);
-                keep_last(&mut self.copies.last, Some(At { at, what }));
+                keep_last(&mut self.copies.last, Some(Timestamped { at, what }));
             }
-            Event::CopyFailure(what) => {
+            LogbookEvent::CopyFailure(what) => {
                 add(&mut self.copies.failures, 1);
-                keep_last(&mut self.copies.last_failure, Some(At { at, what }));
+                keep_last(
+                    &mut self.copies.last_failure,
+                    Some(Timestamped { at, what }),
+                );
             }
-            Event::Sizes(what) => keep_last(&mut self.sizes, Some(At { at, what })),
-            Event::Life(_) | Event::Restore(_) | Event::Version(_) => return false,
+            LogbookEvent::Sizes(what) => keep_last(&mut self.sizes, Some(Timestamped { at, what })),
+            LogbookEvent::Life(_) | LogbookEvent::Restore(_) | LogbookEvent::Version(_) => {
+                return false;
+            }
         }
         true
     }
 
-    fn add_event(&mut self, line: Object) {
+    fn add_event(&mut self, line: RawLogbookLine) {
         let bytes = serde_json::to_vec(&line).map_or(usize::MAX, |json| json.len());
         if self.events.len() < MAX_EVENTS && bytes <= MAX_EVENT_BYTES {
             self.events.push(line);
@@ -153,7 +161,7 @@ impl Day {
         }
     }
 
-    fn merge(&mut self, other: Day) {
+    fn merge(&mut self, other: DailySummary) {
         let (backups, failures, copies) = (other.backups, other.failures, other.copies);
         add(&mut self.backups.count, backups.count);
         add(&mut self.backups.took_ms, backups.took_ms);
@@ -183,22 +191,22 @@ impl Day {
 
     /// Serializes the summary, dropping the least important details until it fits.
     #[must_use]
-    pub fn line(mut self, start: Timestamp) -> Vec<u8> {
+    pub fn into_line(mut self, start: Timestamp) -> Vec<u8> {
         if let Some(sizes) = &mut self.sizes {
-            sizes.what.name_only(NAMED);
+            sizes.what.keep_largest(MAX_NAMED_RESOURCES);
         }
         let mut line = self.json(start);
-        while line.len() > MAX_BYTES {
+        while line.len() > MAX_SUMMARY_BYTES {
             // An entry with a long resource name takes about 100 bytes.
-            let too_many = (line.len() - MAX_BYTES).div_ceil(100);
+            let too_many = (line.len() - MAX_SUMMARY_BYTES).div_ceil(100);
             let named = self.sizes.as_ref().map(|one| one.what.resources.len());
             if let (Some(sizes), Some(named @ 1..)) = (&mut self.sizes, named) {
-                sizes.what.name_only(named.saturating_sub(too_many));
+                sizes.what.keep_largest(named.saturating_sub(too_many));
             } else if self.events.pop().is_some() {
                 add(&mut self.more_events, 1);
             } else {
                 // Only a corrupt file has strings this long.
-                self = self.numbers();
+                self = self.counts_only();
                 return self.json(start);
             }
             line = self.json(start);
@@ -207,17 +215,17 @@ impl Day {
     }
 
     fn json(&self, start: Timestamp) -> Vec<u8> {
-        let line = At {
+        let line = Timestamped {
             at: start,
-            what: Kind {
-                kind: DAY,
+            what: TaggedSummary {
+                kind: DAY_KIND,
                 day: self,
             },
         };
-        line_of(&line)
+        encode_line(&line)
     }
 
-    fn numbers(self) -> Day {
+    fn counts_only(self) -> DailySummary {
         let mut day = self;
         day.backups.last = None;
         day.failures.last = None;
@@ -230,13 +238,13 @@ impl Day {
 }
 
 #[derive(Serialize)]
-struct Kind<'d> {
+struct TaggedSummary<'d> {
     kind: &'static str,
     #[serde(flatten)]
-    day: &'d Day,
+    day: &'d DailySummary,
 }
 
-impl Failures {
+impl FailureTotals {
     fn add_reason(&mut self, reason: String, count: u64) {
         let is_known = self.reasons.contains_key(&reason);
         let reason = match is_known || self.reasons.len() < MAX_REASONS {

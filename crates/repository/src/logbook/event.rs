@@ -1,6 +1,6 @@
 //! Defines the logbook's events. New fields are optional, and readers ignore unknown ones.
 
-use crate::logbook::resource_sizes::Sizes;
+use crate::logbook::resource_sizes::ResourceSizes;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use text::escape::{json_line, one_line};
@@ -9,11 +9,11 @@ use text::escape::{json_line, one_line};
 const MAX_PROBLEM_CHARS: usize = 300;
 
 /// The `kind` of a daily summary.
-pub(super) const DAY: &str = "day";
+pub(super) const DAY_KIND: &str = "day";
 
 /// Serializes a line, including its line feed.
 #[must_use]
-pub fn line_of(line: &impl Serialize) -> Vec<u8> {
+pub fn encode_line(line: &impl Serialize) -> Vec<u8> {
     // Serializing these plain types cannot fail.
     let mut text = json_line(line).unwrap_or_default();
     text.push('\n');
@@ -21,7 +21,7 @@ pub fn line_of(line: &impl Serialize) -> Vec<u8> {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct At<T> {
+pub struct Timestamped<T> {
     pub at: Timestamp,
     #[serde(flatten)]
     pub what: T,
@@ -29,27 +29,27 @@ pub struct At<T> {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "kebab-case")]
-pub enum Event {
+pub enum LogbookEvent {
     /// A verified backup was taken.
-    Backup(Backup),
+    Backup(BackupEvent),
     /// A backup run failed.
-    Failure(Failure),
+    Failure(FailureEvent),
     /// A backup was uploaded.
-    Copy(Copied),
+    Copy(UploadEvent),
     /// An upload failed.
-    CopyFailure(CopyFailure),
+    CopyFailure(UploadFailureEvent),
     /// etcd's contents were measured by resource.
-    Sizes(Sizes),
+    Sizes(ResourceSizes),
     /// A new cluster incarnation started.
     Life(NewIncarnation),
     /// Data was restored on this node, or a restore was undone.
-    Restore(Restore),
+    Restore(RestoreEvent),
     /// A software version changed.
-    Version(Version),
+    Version(VersionChangeEvent),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Backup {
+pub struct BackupEvent {
     pub name: String,
     pub took_ms: u64,
     /// The size of the database.
@@ -73,21 +73,21 @@ pub struct Backup {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Failure {
+pub struct FailureEvent {
     /// The same label as in the metrics.
     pub reason: String,
     pub problem: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Copied {
+pub struct UploadEvent {
     pub backup: String,
     pub place: String,
     pub sent_bytes: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CopyFailure {
+pub struct UploadFailureEvent {
     pub place: String,
     pub problem: String,
 }
@@ -95,7 +95,7 @@ pub struct CopyFailure {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewIncarnation {
     /// How the new incarnation was detected.
-    pub because: Because,
+    pub because: IncarnationCause,
     /// The revision of the incarnation's first backup.
     pub revision: i64,
     pub cluster_id: String,
@@ -103,7 +103,7 @@ pub struct NewIncarnation {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Because {
+pub enum IncarnationCause {
     /// The cluster ID changed.
     OtherCluster,
     RevisionFell,
@@ -112,7 +112,7 @@ pub enum Because {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Restore {
+pub struct RestoreEvent {
     /// For example, `restore`, `stand-down` or `join`.
     pub operation: String,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -128,7 +128,7 @@ pub struct Restore {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Version {
+pub struct VersionChangeEvent {
     /// `etcd`, `etcd-lifeboat` or `kubernetes`.
     pub of: String,
     pub from: String,
@@ -137,7 +137,7 @@ pub struct Version {
 
 /// Escapes and truncates a message to one short line.
 #[must_use]
-pub fn short(problem: &str) -> String {
+pub fn truncate_problem(problem: &str) -> String {
     let line = one_line(problem);
     match line.char_indices().nth(MAX_PROBLEM_CHARS) {
         Some((end, _)) => format!("{}…", line.get(..end).unwrap_or_default()),
@@ -145,11 +145,11 @@ pub fn short(problem: &str) -> String {
     }
 }
 
-impl Backup {
+impl BackupEvent {
     /// Returns the versions that changed since the previous backup.
     #[must_use]
-    pub fn new_versions(&self, before: &Backup) -> Vec<Version> {
-        let kubernetes = |backup: &Backup| backup.kubernetes.clone().unwrap_or_default();
+    pub fn version_changes(&self, before: &BackupEvent) -> Vec<VersionChangeEvent> {
+        let kubernetes = |backup: &BackupEvent| backup.kubernetes.clone().unwrap_or_default();
         let all = [
             ("etcd", before.etcd.clone(), self.etcd.clone()),
             (
@@ -163,7 +163,7 @@ impl Backup {
             .into_iter()
             .filter(|(_, from, to)| !from.is_empty() && !to.is_empty() && from != to);
         changed
-            .map(|(of, from, to)| Version {
+            .map(|(of, from, to)| VersionChangeEvent {
                 of: of.into(),
                 from,
                 to,

@@ -3,12 +3,14 @@
 //! Nothing depends on the logbook or fails because of it; a writer gets at most one warning.
 
 use crate::directory::{Repository, RepositoryError, lock_file};
-use crate::logbook::event::line_of;
-use crate::logbook::event::{At, Event};
-use crate::logbook::format::{END_BYTES, End, date_of, days, end, folded};
-use crate::logbook::resource_sizes::Sizes;
+use crate::logbook::event::encode_line;
+use crate::logbook::event::{LogbookEvent, Timestamped};
+use crate::logbook::format::{
+    LogbookTail, TAIL_BYTES, daily_summaries, fold_days, parse_tail, utc_date,
+};
+use crate::logbook::resource_sizes::ResourceSizes;
 use disk::durable_file;
-use disk::regular_file::{LocalFile, OpenError};
+use disk::regular_file::{FileOpenError, RegularFile};
 use disk::run_without_runtime;
 use etcd_file::ReadAt;
 use jiff::Timestamp;
@@ -24,8 +26,8 @@ const LOCK_FILE: &str = ".logbook.lock";
 /// Larger than any valid logbook. Only the tail of a larger file is read.
 const MAX_BYTES: u64 = 16 << 20;
 /// Other writers hold the lock only briefly.
-const PATIENCE: Duration = Duration::from_secs(5);
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Whether this process has already reported a write failure, so that not every run does.
 static IS_REPORTED: AtomicBool = AtomicBool::new(false);
@@ -40,11 +42,11 @@ pub struct Logbook {
 /// Appends an event to the logbook in `root`, if that directory exists, waiting at most 30 s for
 /// the disk. Returns a warning as [`Logbook::note`] does.
 #[must_use]
-pub fn note_in(root: &Path, event: Event) -> Option<String> {
+pub fn record_event(root: &Path, event: LogbookEvent) -> Option<String> {
     let root = root.to_path_buf();
     let writing = move || {
-        let repository = Repository::open_own(&root).ok()?;
-        Logbook::of(&repository).note(Timestamp::now(), |_| vec![event])
+        let repository = Repository::open_as_owner(&root).ok()?;
+        Logbook::for_repository(&repository).write_or_warn(Timestamp::now(), |_| vec![event])
     };
     let written = run_without_runtime("writing the logbook", writing);
     written.unwrap_or_else(|hangs| Some(hangs.to_string()))
@@ -52,7 +54,7 @@ pub fn note_in(root: &Path, event: Event) -> Option<String> {
 
 impl Logbook {
     #[must_use]
-    pub fn of(repository: &Repository) -> Self {
+    pub fn for_repository(repository: &Repository) -> Self {
         Logbook {
             path: repository.root().join(FILE),
             lock: repository.root().join(LOCK_FILE),
@@ -61,16 +63,19 @@ impl Logbook {
 
     /// Returns the raw lines, oldest first. A missing file counts as empty.
     pub fn read(&self) -> Result<Vec<u8>, RepositoryError> {
-        self.last(MAX_BYTES)
+        self.read_tail_bytes(MAX_BYTES)
     }
 
-    pub fn end(&self, now: Timestamp) -> Result<End, RepositoryError> {
-        Ok(end(&self.last(END_BYTES)?, now))
+    pub fn tail(&self, now: Timestamp) -> Result<LogbookTail, RepositoryError> {
+        Ok(parse_tail(&self.read_tail_bytes(TAIL_BYTES)?, now))
     }
 
     /// Returns the resource sizes of recent days, oldest first.
-    pub fn sizes(&self, now: Timestamp) -> Result<Vec<At<Sizes>>, RepositoryError> {
-        let days = days(&self.last(END_BYTES)?, date_of(now)).into_values();
+    pub fn sizes(
+        &self,
+        now: Timestamp,
+    ) -> Result<Vec<Timestamped<ResourceSizes>>, RepositoryError> {
+        let days = daily_summaries(&self.read_tail_bytes(TAIL_BYTES)?, utc_date(now)).into_values();
         // Future timestamps come from a wrong clock.
         let sizes = days.filter_map(|day| day.sizes);
         Ok(sizes.filter(|sizes| sizes.at <= now).collect())
@@ -78,7 +83,11 @@ impl Logbook {
 
     /// Appends the events that `events` derives from the logbook's tail. Returns a warning on
     /// failure, unless this process has already reported one.
-    pub fn note(&self, now: Timestamp, events: impl FnOnce(&End) -> Vec<Event>) -> Option<String> {
+    pub fn write_or_warn(
+        &self,
+        now: Timestamp,
+        events: impl FnOnce(&LogbookTail) -> Vec<LogbookEvent>,
+    ) -> Option<String> {
         match self.write(now, events) {
             Ok(()) => {
                 IS_REPORTED.store(false, Ordering::Relaxed);
@@ -101,10 +110,10 @@ impl Logbook {
     pub fn write(
         &self,
         now: Timestamp,
-        events: impl FnOnce(&End) -> Vec<Event>,
+        events: impl FnOnce(&LogbookTail) -> Vec<LogbookEvent>,
     ) -> Result<(), RepositoryError> {
         let _lock = self.lock()?;
-        let mut end = self.end(now)?;
+        let mut end = self.tail(now)?;
         let mut fold = Ok(());
         if end.must_fold {
             fold = self.fold(now);
@@ -125,7 +134,7 @@ impl Logbook {
         text.extend(
             events
                 .into_iter()
-                .flat_map(|what| line_of(&At { at, what })),
+                .flat_map(|what| encode_line(&Timestamped { at, what })),
         );
         if !is_nothing {
             self.append(&text)
@@ -151,7 +160,7 @@ impl Logbook {
     }
 
     fn fold(&self, now: Timestamp) -> Result<(), RepositoryError> {
-        let text = folded(&self.read()?, now);
+        let text = fold_days(&self.read()?, now);
         durable_file::replace(&self.path, &text).map_err(RepositoryError::io("write", &self.path))
     }
 
@@ -160,11 +169,11 @@ impl Logbook {
     }
 
     /// Reads the tail of the file, which may start mid-line.
-    fn last(&self, max_bytes: u64) -> Result<Vec<u8>, RepositoryError> {
+    fn read_tail_bytes(&self, max_bytes: u64) -> Result<Vec<u8>, RepositoryError> {
         let failed = || RepositoryError::io("read", &self.path);
-        let file = match LocalFile::open(&self.path) {
+        let file = match RegularFile::open(&self.path) {
             Ok(file) => file,
-            Err(OpenError::Open { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
+            Err(FileOpenError::Open { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
                 return Ok(Vec::new());
             }
             Err(error) => return Err(failed()(io::Error::other(error))),
@@ -177,7 +186,7 @@ impl Logbook {
     }
 
     fn lock(&self) -> Result<File, RepositoryError> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + LOCK_TIMEOUT;
         loop {
             if let Some(file) = lock_file::lock(&self.lock)? {
                 return Ok(file);
@@ -186,7 +195,7 @@ impl Logbook {
                 let busy = io::ErrorKind::ResourceBusy.into();
                 return Err(RepositoryError::io("lock", &self.lock)(busy));
             }
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 }
@@ -194,12 +203,12 @@ impl Logbook {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::logbook::event::{Failure, Version};
+    use crate::logbook::event::{FailureEvent, VersionChangeEvent};
     use jiff::SignedDuration;
     use std::os::unix::fs::MetadataExt;
 
-    fn failure(problem: &str) -> Event {
-        Event::Failure(Failure {
+    fn failure(problem: &str) -> LogbookEvent {
+        LogbookEvent::Failure(FailureEvent {
             reason: "member".into(),
             problem: problem.into(),
         })
@@ -207,19 +216,19 @@ mod tests {
 
     fn logbook() -> (tempfile::TempDir, Logbook) {
         let dir = tempfile::tempdir().unwrap();
-        let logbook = Logbook::of(&Repository::open(dir.path()).unwrap());
+        let logbook = Logbook::for_repository(&Repository::open(dir.path()).unwrap());
         (dir, logbook)
     }
 
     fn failures(logbook: &Logbook) -> u64 {
         let text = logbook.read().unwrap();
-        let days = days(&text, date_of(Timestamp::UNIX_EPOCH));
+        let days = daily_summaries(&text, utc_date(Timestamp::UNIX_EPOCH));
         assert!(days.values().all(|day| day.damaged_lines == 0));
         days.values().map(|day| day.failures.count).sum()
     }
 
     #[test]
-    fn no_line_is_lost_when_several_write_while_days_end() {
+    fn concurrent_writers_lose_no_lines() {
         let (_dir, logbook) = logbook();
         let start: Timestamp = "2026-11-22T00:00:00Z".parse().unwrap();
         std::thread::scope(|scope| {
@@ -242,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_after_a_torn_one_is_whole_and_only_the_owner_can_read_it() {
+    fn append_after_torn_line_is_intact_and_private() {
         let (_dir, logbook) = logbook();
         let now = Timestamp::now();
         logbook.write(now, |_| vec![failure("x")]).unwrap();
@@ -250,17 +259,17 @@ mod tests {
         text.extend(b"{\"at\":\"2026-");
         std::fs::write(&logbook.path, &text).unwrap();
         logbook.write(now, |_| vec![failure("y")]).unwrap();
-        let days = days(&logbook.read().unwrap(), date_of(now));
+        let days = daily_summaries(&logbook.read().unwrap(), utc_date(now));
         let day = days.values().next().unwrap();
         assert_eq!((day.failures.count, day.damaged_lines), (2, 1));
         assert_eq!(logbook.path.metadata().unwrap().mode() & 0o777, 0o600);
     }
 
     #[test]
-    fn what_cannot_be_written_is_reported_once() {
+    fn write_failure_is_reported_once() {
         let (_dir, logbook) = logbook();
         std::fs::create_dir(&logbook.path).unwrap();
-        let note = || logbook.note(Timestamp::now(), |_| vec![failure("x")]);
+        let note = || logbook.write_or_warn(Timestamp::now(), |_| vec![failure("x")]);
         let problem = note().unwrap();
         assert!(problem.contains("cannot write to the logbook"), "{problem}");
         assert_eq!(note(), None);
@@ -270,12 +279,12 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_written_when_there_is_nothing_to_say() {
+    fn no_events_create_no_file() {
         let (_dir, logbook) = logbook();
         logbook.write(Timestamp::now(), |_| Vec::new()).unwrap();
         assert!(!logbook.path.exists());
         let version = |_: &_| {
-            vec![Event::Version(Version {
+            vec![LogbookEvent::Version(VersionChangeEvent {
                 of: "etcd".into(),
                 from: "3.5.1".into(),
                 to: "3.6.0".into(),

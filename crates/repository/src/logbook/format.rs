@@ -1,8 +1,8 @@
 //! Parses the logbook and folds it into daily summaries. Unreadable lines are skipped and counted.
 
-use super::event::{At, Backup, DAY, Event};
+use super::event::{BackupEvent, DAY_KIND, LogbookEvent, Timestamped};
 use crate::logbook::daily_summary;
-use crate::logbook::daily_summary::{Day, Object};
+use crate::logbook::daily_summary::{DailySummary, RawLogbookLine};
 use jiff::Timestamp;
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
@@ -11,18 +11,18 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 /// 13 months. Counts days that have entries instead of using the clock, which could be wrong.
-pub const KEPT_DAYS: usize = 366 + 31;
+pub const RETAINED_DAYS: usize = 366 + 31;
 /// Today's lines are folded early once they exceed this size.
 const MAX_TODAY_BYTES: usize = 256 << 10;
 /// Longer lines are corrupt, and parsing them could exceed a pod's memory limit.
 const MAX_LINE_BYTES: usize = 64 << 10;
 /// A tail of this size contains all lines since the last summary.
-pub const END_BYTES: u64 = 2 * MAX_TODAY_BYTES as u64;
+pub const TAIL_BYTES: u64 = 2 * MAX_TODAY_BYTES as u64;
 
 /// The state of the logbook that a writer needs for the next line.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct End {
-    pub last_backup: Option<Backup>,
+pub struct LogbookTail {
+    pub last_backup: Option<BackupEvent>,
     /// Whether today's resource sizes are recorded.
     pub has_sizes: bool,
     /// Whether a finished day is not yet summarized, or today's lines are too large.
@@ -34,11 +34,11 @@ pub struct End {
 #[derive(Clone, Copy)]
 struct Line<'t> {
     text: &'t [u8],
-    head: Option<(Date, Kind)>,
+    head: Option<(Date, LineKind)>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Kind {
+enum LineKind {
     Day,
     Backup,
     Sizes,
@@ -46,14 +46,14 @@ enum Kind {
 }
 
 #[derive(Deserialize)]
-struct Head<'h> {
+struct LineHeader<'h> {
     at: Timestamp,
     #[serde(borrow)]
     kind: Cow<'h, str>,
 }
 
 #[must_use]
-pub fn date_of(at: Timestamp) -> Date {
+pub fn utc_date(at: Timestamp) -> Date {
     at.to_zoned(TimeZone::UTC).date()
 }
 
@@ -61,15 +61,16 @@ fn lines(text: &[u8]) -> impl DoubleEndedIterator<Item = Line<'_>> {
     let lines = text.split(|byte| *byte == b'\n');
     lines.filter(|line| !line.is_empty()).map(|text| {
         let is_ours = text.len() <= MAX_LINE_BYTES;
-        let head: Option<Head<'_>> = is_ours.then(|| serde_json::from_slice(text).ok()).flatten();
+        let head: Option<LineHeader<'_>> =
+            is_ours.then(|| serde_json::from_slice(text).ok()).flatten();
         let head = head.map(|head| {
             let kind = match &*head.kind {
-                DAY => Kind::Day,
-                "backup" => Kind::Backup,
-                "sizes" => Kind::Sizes,
-                _ => Kind::Other,
+                DAY_KIND => LineKind::Day,
+                "backup" => LineKind::Backup,
+                "sizes" => LineKind::Sizes,
+                _ => LineKind::Other,
             };
-            (date_of(head.at), kind)
+            (utc_date(head.at), kind)
         });
         Line { text, head }
     })
@@ -88,11 +89,11 @@ fn by_day(text: &[u8], today: Date) -> BTreeMap<Date, Vec<Line<'_>>> {
     days
 }
 
-fn day_of(lines: &[Line<'_>]) -> Day {
-    let mut day = Day::default();
+fn summarize_day(lines: &[Line<'_>]) -> DailySummary {
+    let mut day = DailySummary::default();
     for line in lines {
         let object = line.head.and_then(|_| {
-            let object: Result<Object, _> = serde_json::from_slice(line.text);
+            let object: Result<RawLogbookLine, _> = serde_json::from_slice(line.text);
             object.ok()
         });
         match object {
@@ -104,17 +105,18 @@ fn day_of(lines: &[Line<'_>]) -> Day {
 }
 
 #[must_use]
-pub fn days(text: &[u8], today: Date) -> BTreeMap<Date, Day> {
+pub fn daily_summaries(text: &[u8], today: Date) -> BTreeMap<Date, DailySummary> {
     let days = by_day(text, today).into_iter();
-    days.map(|(date, lines)| (date, day_of(&lines))).collect()
+    days.map(|(date, lines)| (date, summarize_day(&lines)))
+        .collect()
 }
 
 /// Replaces each finished day with its summary, and drops expired days.
 #[must_use]
-pub fn folded(text: &[u8], now: Timestamp) -> Vec<u8> {
-    let today = date_of(now);
+pub fn fold_days(text: &[u8], now: Timestamp) -> Vec<u8> {
+    let today = utc_date(now);
     let mut days = by_day(text, today);
-    while days.len() > KEPT_DAYS {
+    while days.len() > RETAINED_DAYS {
         days.pop_first();
     }
     let of_today = days.remove(&today).unwrap_or_default();
@@ -145,33 +147,33 @@ fn push(out: &mut Vec<u8>, line: &[u8]) {
 fn fold_into(out: &mut Vec<u8>, date: Date, lines: &[Line<'_>]) {
     match lines {
         // Keep a summary verbatim, to preserve fields from later versions.
-        [one] if one.is(Kind::Day) && one.text.len() < daily_summary::MAX_BYTES => {
+        [one] if one.is(LineKind::Day) && one.text.len() < daily_summary::MAX_SUMMARY_BYTES => {
             push(out, one.text)
         }
         lines => {
             let start = date.to_zoned(TimeZone::UTC);
             let start = start.map_or(Timestamp::UNIX_EPOCH, |start| start.timestamp());
-            out.extend(day_of(lines).line(start));
+            out.extend(summarize_day(lines).into_line(start));
         }
     }
 }
 
 impl Line<'_> {
-    fn is(&self, wanted: Kind) -> bool {
+    fn is(&self, wanted: LineKind) -> bool {
         self.head.is_some_and(|(_, kind)| kind == wanted)
     }
 
-    fn last_backup(&self) -> Option<Backup> {
-        if self.is(Kind::Day) {
-            let day: Day = serde_json::from_slice(self.text).ok()?;
+    fn last_backup(&self) -> Option<BackupEvent> {
+        if self.is(LineKind::Day) {
+            let day: DailySummary = serde_json::from_slice(self.text).ok()?;
             return day.backups.last.map(|last| last.what);
         }
-        if !self.is(Kind::Backup) {
+        if !self.is(LineKind::Backup) {
             return None;
         }
         match serde_json::from_slice(self.text).ok()? {
-            At {
-                what: Event::Backup(backup),
+            Timestamped {
+                what: LogbookEvent::Backup(backup),
                 ..
             } => Some(backup),
             _ => None,
@@ -179,23 +181,25 @@ impl Line<'_> {
     }
 
     fn has_sizes(&self) -> bool {
-        if !self.is(Kind::Day) {
-            return self.is(Kind::Sizes);
+        if !self.is(LineKind::Day) {
+            return self.is(LineKind::Sizes);
         }
-        let day: Option<Day> = serde_json::from_slice(self.text).ok();
+        let day: Option<DailySummary> = serde_json::from_slice(self.text).ok();
         day.is_some_and(|day| day.sizes.is_some())
     }
 }
 
-/// Parses the tail of a logbook. `text` is at least the last [`END_BYTES`], and may start mid-line.
+/// Parses the tail of a logbook. `text` is at least the last [`TAIL_BYTES`], and may start mid-line.
 #[must_use]
-pub fn end(text: &[u8], now: Timestamp) -> End {
-    let today = date_of(now);
+pub fn parse_tail(text: &[u8], now: Timestamp) -> LogbookTail {
+    let today = utc_date(now);
     let newest = || lines(text).rev();
-    let since_day: Vec<_> = newest().take_while(|line| !line.is(Kind::Day)).collect();
+    let since_day: Vec<_> = newest()
+        .take_while(|line| !line.is(LineKind::Day))
+        .collect();
     let last = newest().find_map(|line| line.head);
     let is_of_today = |line: &Line<'_>| line.head.is_some_and(|(date, _)| date == today);
-    End {
+    LogbookTail {
         last_backup: newest().find_map(|line| line.last_backup()),
         has_sizes: newest().any(|line| is_of_today(&line) && line.has_sizes()),
         must_fold: last.is_some_and(|(date, _)| date != today)

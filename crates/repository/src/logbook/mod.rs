@@ -9,8 +9,8 @@
 
 pub mod event;
 
-pub use daily_summary::Day;
-pub use event::{At, Event};
+pub use daily_summary::DailySummary;
+pub use event::{LogbookEvent, Timestamped};
 
 pub mod daily_summary;
 pub mod file;

@@ -1,10 +1,15 @@
 //! Tests the logbook's folding, size limits and tolerance of corrupt or unknown lines.
 
-use super::event::{Backup, Because, Copied, CopyFailure, Failure, NewIncarnation, line_of};
-use super::{At, Day, Event};
-use crate::logbook::daily_summary::{MAX_BYTES, Object};
-use crate::logbook::format::{End, KEPT_DAYS, date_of, days, end, folded};
-use crate::logbook::resource_sizes::Sizes;
+use super::event::{
+    BackupEvent, FailureEvent, IncarnationCause, NewIncarnation, UploadEvent, UploadFailureEvent,
+    encode_line,
+};
+use super::{DailySummary, LogbookEvent, Timestamped};
+use crate::logbook::daily_summary::{MAX_SUMMARY_BYTES, RawLogbookLine};
+use crate::logbook::format::{
+    LogbookTail, RETAINED_DAYS, daily_summaries, fold_days, parse_tail, utc_date,
+};
+use crate::logbook::resource_sizes::ResourceSizes;
 use jiff::{SignedDuration, Timestamp};
 use proptest::prelude::*;
 
@@ -18,8 +23,8 @@ fn after(seconds: i64) -> Timestamp {
     start() + SignedDuration::from_secs(seconds)
 }
 
-fn backup(revision: i64) -> Event {
-    Event::Backup(Backup {
+fn backup(revision: i64) -> LogbookEvent {
+    LogbookEvent::Backup(BackupEvent {
         name: "2026-11-22_031500".into(),
         took_ms: 1234,
         bytes: 1_234_567_890,
@@ -34,37 +39,37 @@ fn backup(revision: i64) -> Event {
     })
 }
 
-fn failure() -> Event {
-    Event::Failure(Failure {
+fn failure() -> LogbookEvent {
+    LogbookEvent::Failure(FailureEvent {
         reason: "member".into(),
         problem: "cannot connect to https://127.0.0.1:2379: connection refused".into(),
     })
 }
 
-fn life() -> Event {
-    Event::Life(NewIncarnation {
-        because: Because::RevisionFell,
+fn life() -> LogbookEvent {
+    LogbookEvent::Life(NewIncarnation {
+        because: IncarnationCause::RevisionFell,
         revision: 7,
         cluster_id: "7953e40dc976563a".into(),
     })
 }
 
-fn sizes(resources: usize) -> Event {
-    let mut sizes = Sizes::default();
+fn sizes(resources: usize) -> LogbookEvent {
+    let mut sizes = ResourceSizes::default();
     for number in 0..resources {
         let key = format!("/registry/example.com/customresources{number:04}/namespace/name");
         for _ in 0..3 {
             sizes.count(key.as_bytes(), 123_456_789 + number as u64);
         }
     }
-    Event::Sizes(sizes)
+    LogbookEvent::Sizes(sizes)
 }
 
-fn text(lines: impl IntoIterator<Item = (i64, Event)>) -> Vec<u8> {
+fn text(lines: impl IntoIterator<Item = (i64, LogbookEvent)>) -> Vec<u8> {
     let lines = lines.into_iter();
     lines
         .flat_map(|(seconds, what)| {
-            line_of(&At {
+            encode_line(&Timestamped {
                 at: after(seconds),
                 what,
             })
@@ -75,7 +80,7 @@ fn text(lines: impl IntoIterator<Item = (i64, Event)>) -> Vec<u8> {
 /// Sums each counter over all days.
 fn totals(text: &[u8]) -> [u64; 9] {
     let mut totals = [0; 9];
-    for day in days(text, date_of(start())).values() {
+    for day in daily_summaries(text, utc_date(start())).values() {
         let of_day = [
             day.backups.count,
             day.backups.took_ms,
@@ -100,12 +105,12 @@ fn any_line() -> impl Strategy<Value = Vec<u8>> {
         Just(failure()),
         Just(life()),
         (0..20usize).prop_map(sizes),
-        Just(Event::Copy(Copied {
+        Just(LogbookEvent::Copy(UploadEvent {
             backup: "2026-11-22_031500".into(),
             place: "s3://backups/etcd".into(),
             sent_bytes: u64::MAX / 3,
         })),
-        Just(Event::CopyFailure(CopyFailure {
+        Just(LogbookEvent::CopyFailure(UploadFailureEvent {
             place: "s3://backups/etcd".into(),
             problem: "no answer".into(),
         })),
@@ -126,65 +131,70 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn what_happened_is_counted_the_same_before_and_after_folding(
+    fn folding_preserves_totals(
         lines in proptest::collection::vec(any_line(), 0..60),
         split in 0..60usize,
         now in (0..50 * DAY_S).prop_map(after),
     ) {
         let all = lines.concat();
-        let once = folded(&all, now);
+        let once = fold_days(&all, now);
         prop_assert_eq!(totals(&once), totals(&all));
         // Folding partway through must give the same totals.
         let (first, rest) = lines.split_at(split.min(lines.len()));
-        let twice = folded(&[folded(&first.concat(), now), rest.concat()].concat(), now);
+        let twice = fold_days(&[fold_days(&first.concat(), now), rest.concat()].concat(), now);
         prop_assert_eq!(totals(&twice), totals(&all));
-        prop_assert_eq!(folded(&once, now), once);
+        prop_assert_eq!(fold_days(&once, now), once);
     }
 
     #[test]
     fn any_bytes_can_be_read_and_folded(bytes: Vec<u8>, now in (0..50 * DAY_S).prop_map(after)) {
-        let _ = end(&bytes, now);
-        let _ = days(&folded(&bytes, now), date_of(now));
+        let _ = parse_tail(&bytes, now);
+        let _ = daily_summaries(&fold_days(&bytes, now), utc_date(now));
     }
 }
 
 #[test]
-fn thirteen_months_stay_and_a_wrong_clock_removes_none_of_them() {
+fn retains_thirteen_months_despite_wrong_clock() {
     let written = text((0..500).map(|day| (day * DAY_S + 60, backup(day))));
-    let kept = folded(&written, after(500 * DAY_S));
-    let dates: Vec<_> = days(&kept, date_of(start())).into_keys().collect();
-    assert_eq!(dates.len(), KEPT_DAYS);
-    assert_eq!(*dates.last().unwrap(), date_of(after(499 * DAY_S)));
+    let kept = fold_days(&written, after(500 * DAY_S));
+    let dates: Vec<_> = daily_summaries(&kept, utc_date(start()))
+        .into_keys()
+        .collect();
+    assert_eq!(dates.len(), RETAINED_DAYS);
+    assert_eq!(*dates.last().unwrap(), utc_date(after(499 * DAY_S)));
     // The clock's battery dies, and then it is set to a year far in the future.
     for wrong in ["1970-01-01T00:00:10Z", "2045-01-01T00:00:00Z"] {
         let wrong: Timestamp = wrong.parse().unwrap();
-        let line = line_of(&At {
+        let line = encode_line(&Timestamped {
             at: wrong,
             what: backup(1),
         });
-        let now = folded(&[folded(&kept, wrong), line].concat(), after(500 * DAY_S));
-        let stay = days(&now, date_of(start())).into_keys();
+        let now = fold_days(
+            &[fold_days(&kept, wrong), line].concat(),
+            after(500 * DAY_S),
+        );
+        let stay = daily_summaries(&now, utc_date(start())).into_keys();
         let lost = dates.len() - stay.filter(|date| dates.contains(date)).count();
         assert!(lost <= 1, "{wrong}: {lost}");
     }
 }
 
 #[test]
-fn thirteen_months_of_backups_every_five_minutes_have_less_than_4_mib() {
+fn full_logbook_stays_under_4_mib() {
     let mut lines = text((0..288).map(|run| (run * 300, backup(1_234_567_890 + run))));
     lines.extend(text([(1, sizes(400)), (2, failure()), (3, life())]));
-    let day = String::from_utf8(folded(&lines, after(DAY_S))).unwrap();
+    let day = String::from_utf8(fold_days(&lines, after(DAY_S))).unwrap();
     // Each day is like the first one.
-    let book = (0..KEPT_DAYS as i64).map(|number| {
-        let date = date_of(after(number * DAY_S)).to_string();
+    let book = (0..RETAINED_DAYS as i64).map(|number| {
+        let date = utc_date(after(number * DAY_S)).to_string();
         day.replace("2026-01-01", &date)
     });
     let book = book.collect::<String>().into_bytes();
-    let book = folded(&book, after(KEPT_DAYS as i64 * DAY_S));
-    println!("{KEPT_DAYS} days have {} bytes", book.len());
+    let book = fold_days(&book, after(RETAINED_DAYS as i64 * DAY_S));
+    println!("{RETAINED_DAYS} days have {} bytes", book.len());
     assert!(book.len() < 4 << 20, "{}", book.len());
-    let days = days(&book, date_of(start()));
-    assert_eq!(days.len(), KEPT_DAYS);
+    let days = daily_summaries(&book, utc_date(start()));
+    assert_eq!(days.len(), RETAINED_DAYS);
     for day in days.values() {
         assert_eq!(day.backups.count, 288);
         let sizes = &day.sizes.as_ref().unwrap().what;
@@ -194,51 +204,51 @@ fn thirteen_months_of_backups_every_five_minutes_have_less_than_4_mib() {
 }
 
 #[test]
-fn a_day_with_a_failure_each_second_has_a_limit_before_it_ends() {
+fn busy_day_is_folded_early() {
     let line = text([(5, failure())]).len();
     let many = text((0..DAY_S / 20).map(|second| (second, failure())));
     let noon = after(DAY_S / 2);
-    assert!(many.len() > 256 << 10 && end(&many, noon).must_fold);
-    let folded = folded(&many, noon);
+    assert!(many.len() > 256 << 10 && parse_tail(&many, noon).must_fold);
+    let folded = fold_days(&many, noon);
     assert!(folded.len() < line * 4, "{}", folded.len());
-    assert!(!end(&folded, noon).must_fold);
+    assert!(!parse_tail(&folded, noon).must_fold);
     assert_eq!(totals(&folded)[3], DAY_S as u64 / 20);
 }
 
 #[test]
-fn the_end_says_what_the_next_line_needs() {
-    assert_eq!(end(b"", start()), End::default());
+fn tail_reports_writer_state() {
+    assert_eq!(parse_tail(b"", start()), LogbookTail::default());
     let before = text([(0, backup(1)), (1, sizes(1)), (2, failure())]);
-    let found = end(&before, after(3));
+    let found = parse_tail(&before, after(3));
     assert_eq!(found.last_backup.as_ref().unwrap().revision, 1);
     assert!(found.has_sizes && !found.must_fold && !found.is_torn);
     let tomorrow = after(DAY_S);
-    assert!(end(&before, tomorrow).must_fold && !end(&before, tomorrow).has_sizes);
+    assert!(parse_tail(&before, tomorrow).must_fold && !parse_tail(&before, tomorrow).has_sizes);
     // The tail can start mid-line, and its last line can be torn.
     let torn = &before[10..before.len() - 5];
-    assert!(end(torn, after(3)).is_torn);
-    let folded = folded(&before, tomorrow);
-    assert_eq!(end(&folded, tomorrow).last_backup, found.last_backup);
+    assert!(parse_tail(torn, after(3)).is_torn);
+    let folded = fold_days(&before, tomorrow);
+    assert_eq!(parse_tail(&folded, tomorrow).last_backup, found.last_backup);
 }
 
 #[test]
-fn a_damaged_line_takes_no_other_with_it() {
+fn corrupt_line_affects_no_others() {
     let mut lines = text([(0, backup(1)), (1, backup(2)), (2, backup(3))]);
     let middle = lines.len() / 2;
     lines[middle] = 0;
     lines.extend(b"{\"at\":\"2026-01-01T00:0");
-    for text in [lines.clone(), folded(&lines, after(DAY_S))] {
+    for text in [lines.clone(), fold_days(&lines, after(DAY_S))] {
         assert_eq!((totals(&text)[0], totals(&text)[8]), (2, 2));
     }
 }
 
 #[test]
-fn what_a_later_version_has_written_stays() {
+fn unknown_fields_are_preserved() {
     let day = "{\"at\":\"2026-01-01T00:00:00Z\",\"kind\":\"day\",\"comets\":7,\"backups\":{\"count\":1,\"comets\":8}}\n";
-    assert_eq!(folded(day.as_bytes(), after(DAY_S)), day.as_bytes());
+    assert_eq!(fold_days(day.as_bytes(), after(DAY_S)), day.as_bytes());
     let rare = "{\"at\":\"2026-01-01T00:00:01Z\",\"kind\":\"restore\",\"operation\":\"restore\",\"comets\":9}";
-    let both = folded(format!("{day}{rare}\n").as_bytes(), after(DAY_S));
-    let day: Object = serde_json::from_slice(&both).unwrap();
+    let both = fold_days(format!("{day}{rare}\n").as_bytes(), after(DAY_S));
+    let day: RawLogbookLine = serde_json::from_slice(&both).unwrap();
     assert_eq!(day["comets"], 7);
     assert_eq!(
         day["events"][0],
@@ -247,18 +257,18 @@ fn what_a_later_version_has_written_stays() {
 }
 
 #[test]
-fn a_day_is_short_whatever_its_lines_have() {
+fn summary_size_is_bounded() {
     let long = "x".repeat(5000);
-    let mut day = Day::default();
+    let mut day = DailySummary::default();
     for at in 0..40 {
-        let event = Event::Failure(Failure {
+        let event = LogbookEvent::Failure(FailureEvent {
             reason: format!("{at}{long}"),
             problem: long.clone(),
         });
         day.add(serde_json::from_slice(&text([(at, event)])).unwrap());
         day.add(serde_json::from_slice(&text([(at, life())])).unwrap());
     }
-    let line = day.line(start());
-    assert!(line.len() <= MAX_BYTES);
+    let line = day.into_line(start());
+    assert!(line.len() <= MAX_SUMMARY_BYTES);
     assert_eq!((totals(&line)[3], totals(&line)[7]), (40, 40));
 }

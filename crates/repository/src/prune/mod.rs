@@ -3,17 +3,21 @@
 //! The newest incomplete backup is retained: it may be the only backup, and it shows what went
 //! wrong.
 
-use crate::directory::disk_use::SharedSpace;
-use crate::directory::{Entry, Locked, Repository, RepositoryError, Space};
-use disk::progress::{Monitor, Silent};
-use policy::metadata::Record;
+use crate::directory::disk_use::CombinedUsage;
+use crate::directory::{
+    FilesystemSpace, LockedRepository, Repository, RepositoryEntry, RepositoryError,
+};
+use disk::progress::{NoopMonitor, ProgressMonitor};
+use policy::metadata::BackupMetadata;
 use policy::retention::rules;
-use policy::retention::rules::{Candidate, NotForgotten, Policy, Removal, forgotten};
-use policy::retention::tiers::{Cost, Decision, Keep, decide};
+use policy::retention::rules::{
+    BackupCandidate, BackupRemoval, ForgetError, RetentionLimit, select_to_forget,
+};
+use policy::retention::tiers::{RetentionConfig, RetentionDecision, TierCost, apply_tiers};
 
 #[derive(Debug, Default)]
-pub struct Pruned {
-    pub removed: Vec<Removal>,
+pub struct PruneOutcome {
+    pub removed: Vec<BackupRemoval>,
     /// Names of the backups that were moved to tiered retention.
     pub taken_over: Vec<String>,
     /// One error message for each backup that could not be removed or moved.
@@ -24,7 +28,7 @@ pub struct Pruned {
 #[derive(Debug, Clone, Copy)]
 pub enum Request<'r> {
     /// Those that a policy does not retain.
-    Policy(Policy),
+    Policy(RetentionLimit),
     /// Those retained from the previous cluster that the named backup belongs to.
     Forget(&'r str),
 }
@@ -32,7 +36,7 @@ pub enum Request<'r> {
 /// The result of a [`Request`].
 #[derive(Debug)]
 pub struct Outcome {
-    pub removals: Vec<Removal>,
+    pub removals: Vec<BackupRemoval>,
     /// Names of the remaining backups.
     pub kept: Vec<String>,
     /// One error message for each entry that could not be removed.
@@ -45,7 +49,7 @@ pub enum PruneError {
     #[error(transparent)]
     Repository(#[from] RepositoryError),
     #[error("{name}: {reason}")]
-    NotForgotten { name: String, reason: NotForgotten },
+    NotForgotten { name: String, reason: ForgetError },
 }
 
 impl Request<'_> {
@@ -54,21 +58,26 @@ impl Request<'_> {
         let mut problems = Vec::new();
         let planned = || match self {
             Request::Forget(name) => {
-                planned_forgetting(repository, name)?.map_err(|reason| PruneError::NotForgotten {
+                plan_forget(repository, name)?.map_err(|reason| PruneError::NotForgotten {
                     name: name.into(),
                     reason,
                 })
             }
             Request::Policy(policy) => Ok(planned_removals(repository, policy, None)?),
         };
-        let removals: Vec<Removal> = if dry_run {
+        let removals: Vec<BackupRemoval> = if dry_run {
             planned()?
         } else {
             let locked = repository.lock()?;
             let swept = locked.sweep()?;
             let pruned = match self {
                 Request::Forget(_) => remove_all(&locked, planned()?, &|| ()),
-                Request::Policy(policy) => prune(&locked, Keep::newest(policy), None, &Silent)?,
+                Request::Policy(policy) => prune(
+                    &locked,
+                    RetentionConfig::without_tiers(policy),
+                    None,
+                    &NoopMonitor,
+                )?,
             };
             let stuck = swept
                 .stuck
@@ -81,7 +90,7 @@ impl Request<'_> {
         let kept: Vec<_> = repository
             .entries()?
             .into_iter()
-            .filter(|entry| entry.record().is_some() && !removed.contains(&&entry.name))
+            .filter(|entry| entry.metadata().is_some() && !removed.contains(&&entry.name))
             .map(|entry| entry.name)
             .collect();
         Ok(Outcome {
@@ -95,13 +104,13 @@ impl Request<'_> {
 /// Removes the backups of `origin` (or of all origins) that the policy does not retain, oldest
 /// first, continuing after failures. Given an origin, some may move to tiered retention instead.
 pub fn prune(
-    repository: &Locked,
-    keep: Keep,
+    repository: &LockedRepository,
+    keep: RetentionConfig,
     origin: Option<&str>,
-    monitor: &dyn Monitor,
-) -> Result<Pruned, RepositoryError> {
-    let mut pruned = Pruned::default();
-    if keep.policy == Policy::None {
+    monitor: &dyn ProgressMonitor,
+) -> Result<PruneOutcome, RepositoryError> {
+    let mut pruned = PruneOutcome::default();
+    if keep.policy == RetentionLimit::None {
         return Ok(pruned);
     }
     // Reports progress only. Retention is short, so a request to stop does not interrupt it.
@@ -111,7 +120,7 @@ pub fn prune(
     let decision = plan(repository, keep, origin, &progress)?;
     for name in decision.taken_over {
         progress();
-        match repository.make_history(&name) {
+        match repository.promote_to_tiered(&name) {
             Ok(()) => pruned.taken_over.push(name),
             Err(error) => pruned.failed.push(error.to_string()),
         }
@@ -126,17 +135,17 @@ pub fn prune(
 /// backups are evaluated together with the local ones, so that they expire too.
 fn plan(
     repository: &Repository,
-    keep: Keep,
+    keep: RetentionConfig,
     origin: Option<&str>,
     progress: &dyn Fn(),
-) -> Result<Decision, RepositoryError> {
+) -> Result<RetentionDecision, RepositoryError> {
     let all = repository.entries()?;
     let (imported, local): (Vec<_>, Vec<_>) =
         all.iter().cloned().partition(|entry| entry.is_secondary);
     let mut decision = plan_among(repository, &local, keep, origin, progress)?;
     if !imported.is_empty() {
         let is_imported = |name: &String| imported.iter().any(|entry| entry.name == *name);
-        let Decision {
+        let RetentionDecision {
             removals,
             taken_over,
         } = plan_among(repository, &all, keep, origin, progress)?;
@@ -152,11 +161,11 @@ fn plan(
 
 fn plan_among(
     repository: &Repository,
-    entries: &[Entry],
-    keep: Keep,
+    entries: &[RepositoryEntry],
+    keep: RetentionConfig,
     origin: Option<&str>,
     progress: &dyn Fn(),
-) -> Result<Decision, RepositoryError> {
+) -> Result<RetentionDecision, RepositoryError> {
     let candidates = repository.candidates(entries, progress);
     let removals = removals(
         repository,
@@ -168,15 +177,15 @@ fn plan_among(
     );
     if let Some(origin) = origin
         && let space = repository.space()?
-        && let cost = history_cost(entries, origin, space)
-        && let newest = entries.iter().find_map(Entry::record)
+        && let cost = tiered_retention_cost(entries, origin, space)
+        && let newest = entries.iter().find_map(RepositoryEntry::metadata)
         && let newest_bytes = newest.map_or(0, |newest| newest.snapshot.size_bytes)
-        && let has_space = space.has_room_for_history(newest_bytes)
+        && let has_space = space.has_space_for_tiers(newest_bytes)
         && let Some(rules) = keep.history.rules(keep.policy, cost, has_space)
     {
-        return Ok(decide(&candidates, removals, origin, rules));
+        return Ok(apply_tiers(&candidates, removals, origin, rules));
     }
-    Ok(Decision {
+    Ok(RetentionDecision {
         removals,
         taken_over: Vec::new(),
     })
@@ -184,7 +193,10 @@ fn plan_among(
 
 /// Removes older backups with the same origin and kind of flaw as `newest`. Retention never counts
 /// them, so they would fill the disk for as long as the member has the problem.
-pub fn prune_flawed(repository: &Locked, newest: &Record) -> Result<Pruned, RepositoryError> {
+pub fn prune_flawed(
+    repository: &LockedRepository,
+    newest: &BackupMetadata,
+) -> Result<PruneOutcome, RepositoryError> {
     let is_incomplete = newest.incomplete.is_some();
     let (older_retained, reason) = match is_incomplete {
         true => (0, "only the most recent incomplete backup is retained"),
@@ -195,22 +207,22 @@ pub fn prune_flawed(repository: &Locked, newest: &Record) -> Result<Pruned, Repo
     };
     let mut older = repository.local_entries()?;
     older.retain(|entry| {
-        entry.record().is_some_and(|record| {
-            record.flaw().is_some()
+        entry.metadata().is_some_and(|record| {
+            record.source_defect().is_some()
                 && record.incomplete.is_some() == is_incomplete
                 && record.origin == newest.origin
                 && record.sequence < newest.sequence
         })
     });
-    older.sort_by_key(|entry| std::cmp::Reverse(entry.record().map(|record| record.sequence)));
-    let mut pruned = Pruned::default();
+    older.sort_by_key(|entry| std::cmp::Reverse(entry.metadata().map(|record| record.sequence)));
+    let mut pruned = PruneOutcome::default();
     let removable = older.into_iter().filter(|entry| !entry.held);
     for entry in removable.skip(older_retained) {
         let Some(candidate) = entry.candidate() else {
             continue;
         };
         match repository.remove(&entry.name) {
-            Ok(true) => pruned.removed.push(Removal {
+            Ok(true) => pruned.removed.push(BackupRemoval {
                 name: entry.name,
                 reason: reason.into(),
                 disk_bytes: candidate.disk_bytes,
@@ -224,18 +236,22 @@ pub fn prune_flawed(repository: &Locked, newest: &Record) -> Result<Pruned, Repo
 }
 
 /// Returns the backups to remove in order to forget the previous cluster that `name` belongs to.
-pub fn planned_forgetting(
+pub fn plan_forget(
     repository: &Repository,
     name: &str,
-) -> Result<Result<Vec<Removal>, NotForgotten>, RepositoryError> {
+) -> Result<Result<Vec<BackupRemoval>, ForgetError>, RepositoryError> {
     let candidates = repository.candidates_local_newest(&repository.entries()?, &|| ());
-    Ok(forgotten(&candidates, name))
+    Ok(select_to_forget(&candidates, name))
 }
 
 /// Removes the given backups, continuing after failures.
 #[must_use]
-pub fn remove_all(repository: &Locked, removals: Vec<Removal>, progress: &dyn Fn()) -> Pruned {
-    let mut pruned = Pruned::default();
+pub fn remove_all(
+    repository: &LockedRepository,
+    removals: Vec<BackupRemoval>,
+    progress: &dyn Fn(),
+) -> PruneOutcome {
+    let mut pruned = PruneOutcome::default();
     for removal in removals {
         progress();
         match repository.remove(&removal.name) {
@@ -251,61 +267,75 @@ pub fn remove_all(repository: &Locked, removals: Vec<Removal>, progress: &dyn Fn
 /// Returns the backups that [`prune`] would remove if tiered retention were disabled.
 pub fn planned_removals(
     repository: &Repository,
-    policy: Policy,
+    policy: RetentionLimit,
     origin: Option<&str>,
-) -> Result<Vec<Removal>, RepositoryError> {
-    Ok(plan(repository, Keep::newest(policy), origin, &|| ())?.removals)
+) -> Result<Vec<BackupRemoval>, RepositoryError> {
+    Ok(plan(
+        repository,
+        RetentionConfig::without_tiers(policy),
+        origin,
+        &|| (),
+    )?
+    .removals)
 }
 
 /// Estimates the disk cost of tiered retention from the newest backups of `origin`. `entries` must
 /// be sorted newest first.
 #[must_use]
-pub fn history_cost(entries: &[Entry], origin: &str, space: Space) -> Cost {
+pub fn tiered_retention_cost(
+    entries: &[RepositoryEntry],
+    origin: &str,
+    space: FilesystemSpace,
+) -> TierCost {
     // One backup is too small a sample: it may share no pages because its base was corrupt.
     const NEWEST: usize = 3;
-    let is_own = |entry: &&Entry| entry.record().is_some_and(|record| record.origin == origin);
+    let is_own = |entry: &&RepositoryEntry| {
+        entry
+            .metadata()
+            .is_some_and(|record| record.origin == origin)
+    };
     let local = entries.iter().filter(|entry| !entry.is_imported());
     let mut newest = local.filter(is_own).take(NEWEST);
-    let largest = newest.clone().filter_map(Entry::candidate);
+    let largest = newest.clone().filter_map(RepositoryEntry::candidate);
     let largest = largest.map(|candidate| candidate.disk_bytes).max();
-    let shares_pages = |entry: &Entry| {
-        let record = entry.record();
+    let shares_pages = |entry: &RepositoryEntry| {
+        let record = entry.metadata();
         record.is_some_and(|record| record.shares_pages_with.is_some())
     };
     if newest.any(shares_pages) {
-        return Cost::SharedPages;
+        return TierCost::SharedPages;
     }
-    Cost::WholeBackups {
-        fitting: space.fitting_history(largest.unwrap_or_default()),
+    TierCost::WholeBackups {
+        fitting: space.tier_capacity(largest.unwrap_or_default()),
     }
 }
 
 fn removals(
     repository: &Repository,
-    entries: &[Entry],
-    candidates: &[Candidate],
-    policy: Policy,
+    entries: &[RepositoryEntry],
+    candidates: &[BackupCandidate],
+    policy: RetentionLimit,
     origin: Option<&str>,
     progress: &dyn Fn(),
-) -> Vec<Removal> {
-    let mut together = Together::default();
-    rules::removals(candidates, policy, origin, |names| {
+) -> Vec<BackupRemoval> {
+    let mut together = SpaceAccumulator::default();
+    rules::select_removals(candidates, policy, origin, |names| {
         together.used_by(repository, entries, names, progress)
     })
 }
 
 /// Computes the disk usage of a growing list of backups, reading only those that were added.
 #[derive(Default)]
-struct Together {
+struct SpaceAccumulator {
     names: Vec<String>,
-    space: SharedSpace,
+    space: CombinedUsage,
 }
 
-impl Together {
+impl SpaceAccumulator {
     fn used_by(
         &mut self,
         repository: &Repository,
-        entries: &[Entry],
+        entries: &[RepositoryEntry],
         names: &[&str],
         progress: &dyn Fn(),
     ) -> u64 {
@@ -315,7 +345,7 @@ impl Together {
             .all(|(one, other)| one == other)
             || self.names.len() > names.len()
         {
-            *self = Together::default();
+            *self = SpaceAccumulator::default();
         }
         for name in names.iter().skip(self.names.len()) {
             if let Some(entry) = entries.iter().find(|entry| entry.name == **name) {

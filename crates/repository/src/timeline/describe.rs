@@ -5,12 +5,12 @@ use jiff::Timestamp;
 use std::fmt;
 use text::escape::counted;
 
-fn day(at: Timestamp) -> String {
+fn format_date(at: Timestamp) -> String {
     at.strftime("%-d %B %Y").to_string()
 }
 
 /// Formats a number with thousands separators.
-fn grouped(number: u64) -> String {
+fn format_thousands(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::new();
     for (place, digit) in digits.chars().enumerate() {
@@ -26,18 +26,18 @@ impl fmt::Display for IncarnationSpan {
     /// For example "cluster created 3 May 2026, 21,874 keys, ended 12 June 2026 14:05 UTC".
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.created_at {
-            Some(created_at) => write!(f, "cluster created {}", day(created_at))?,
-            None => write!(f, "cluster first seen {}", day(self.since))?,
+            Some(created_at) => write!(f, "cluster created {}", format_date(created_at))?,
+            None => write!(f, "cluster first seen {}", format_date(self.since))?,
         }
         if let Some(keys) = self.keys {
-            write!(f, ", {}", counted(grouped(keys), "key"))?;
+            write!(f, ", {}", counted(format_thousands(keys), "key"))?;
         }
         match self.is_running {
             true => write!(f, ", running"),
             false => write!(
                 f,
                 ", ended {} {}",
-                day(self.until),
+                format_date(self.until),
                 self.until.strftime("%H:%M UTC")
             ),
         }
@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_former_cluster_is_named_by_its_age_its_size_and_its_end() {
+    fn display_shows_creation_key_count_and_end() {
         let mut life = IncarnationSpan {
             is_running: false,
             since: "2026-06-01T00:00:00Z".parse().unwrap(),

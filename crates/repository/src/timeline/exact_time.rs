@@ -2,17 +2,17 @@
 //!
 //! Objects record when they were written, and each kubelet renews its Lease every 10 s.
 
-use change_log::{History, InSegment, Mark};
+use change_log::{IndexedSegmentError, LogHistory, RevisionMark};
 use jiff::Timestamp;
-use kubernetes_objects::{NODE_LEASES, renewed_at_s, stored, written_at};
+use kubernetes_objects::{NODE_LEASE_PREFIXES, renewed_at_s, stored, written_at};
 use std::ops::ControlFlow;
 
 /// A prefix list that matches every key.
-pub const ALL: &[Vec<u8>] = &[Vec::new()];
+pub const ALL_KEYS: &[Vec<u8>] = &[Vec::new()];
 
 /// Returns the time of a change according to the stored object.
-fn time_in(key: &[u8], value: &[u8]) -> Option<Timestamp> {
-    let is_lease = NODE_LEASES
+fn change_time(key: &[u8], value: &[u8]) -> Option<Timestamp> {
+    let is_lease = NODE_LEASE_PREFIXES
         .iter()
         .any(|prefix| key.starts_with(prefix.as_bytes()));
     match is_lease.then(|| renewed_at_s(value)).flatten() {
@@ -23,7 +23,7 @@ fn time_in(key: &[u8], value: &[u8]) -> Option<Timestamp> {
 
 /// Returns the timestamped `managedFields` entries of an object. Some changes, such as scaling
 /// alone, add no timestamp and cannot be dated.
-fn writers(value: &[u8]) -> Vec<[Option<serde_json::Value>; 4]> {
+fn field_managers(value: &[u8]) -> Vec<[Option<serde_json::Value>; 4]> {
     let stored = stored::read(value, 0).ok();
     let writers = stored.and_then(|stored| {
         let writers = stored.object.pointer("/metadata/managedFields")?;
@@ -43,40 +43,44 @@ fn writers(value: &[u8]) -> Vec<[Option<serde_json::Value>; 4]> {
 ///
 /// The clocks of API servers and nodes differ. Once a change is dated after `time`, all changes
 /// that follow it count as later too.
-pub(super) fn last_until(
-    history: &History<'_>,
+pub(super) fn last_change_until(
+    history: &LogHistory<'_>,
     (after, until): (i64, i64),
     time: Timestamp,
     prefixes: &[Vec<u8>],
-) -> Result<Option<Mark>, InSegment> {
-    let (mut last, mut first_later) = (None::<Mark>, i64::MAX);
+) -> Result<Option<RevisionMark>, IndexedSegmentError> {
+    let (mut last, mut first_later) = (None::<RevisionMark>, i64::MAX);
     let mut look = |prefix: &[u8]| {
         let mut before: Option<(Vec<u8>, Vec<u8>)> = None;
-        history.versions(prefix, after, until, &mut |version| {
+        history.for_each_version(prefix, after, until, &mut |version| {
             let record = version.record;
             let revision = record.revision.main;
-            let at = record.value().and_then(|value| time_in(record.key, value));
+            let at = record
+                .value()
+                .and_then(|value| change_time(record.key, value));
             let value = record.value().unwrap_or_default().to_vec();
             let known = before.replace((record.key.to_vec(), value));
             let known = known.filter(|(key, _)| key == record.key);
             let is_new = known.is_none_or(|(key, known)| {
-                let last = time_in(&key, &known);
+                let last = change_time(&key, &known);
                 at > last
-                    || at == last && writers(&known) != writers(record.value().unwrap_or_default())
+                    || at == last
+                        && field_managers(&known)
+                            != field_managers(record.value().unwrap_or_default())
             });
             let at = at.filter(|_| is_new);
             match at.filter(|_| revision > after) {
                 Some(at) if at > time => first_later = first_later.min(revision),
                 Some(at) if last.is_none_or(|last| last.revision <= revision) => {
-                    last = Some(Mark { revision, at });
+                    last = Some(RevisionMark { revision, at });
                 }
                 _ => {}
             }
             ControlFlow::Continue(())
         })
     };
-    if prefixes != ALL {
-        for prefix in NODE_LEASES {
+    if prefixes != ALL_KEYS {
+        for prefix in NODE_LEASE_PREFIXES {
             look(prefix.as_bytes())?;
         }
     }
@@ -86,7 +90,7 @@ pub(super) fn last_until(
     if last.is_some_and(|last| last.revision >= first_later) {
         // Changes arrive in key order. A second pass that stops before the first later change
         // avoids buffering them all.
-        return last_until(history, (after, first_later - 1), time, prefixes);
+        return last_change_until(history, (after, first_later - 1), time, prefixes);
     }
     Ok(last)
 }

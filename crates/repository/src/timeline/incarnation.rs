@@ -1,12 +1,12 @@
 //! Defines cluster incarnations, their backups, and points in time within them.
 
 use jiff::Timestamp;
-use policy::metadata::ClusterRecord;
+use policy::metadata::ClusterMetadata;
 use std::path::PathBuf;
 
 /// A state of the cluster, identified by incarnation and revision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Moment {
+pub struct TimelinePoint {
     /// The incarnation, as numbered by the timeline.
     pub life: usize,
     /// The last revision whose changes are all included.
@@ -17,7 +17,7 @@ pub struct Moment {
 
 /// A verified backup and the incarnation that it belongs to.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct KnownBackup {
+pub struct TimelineBackup {
     pub path: PathBuf,
     pub life: usize,
     pub revision: i64,
@@ -28,16 +28,16 @@ pub struct KnownBackup {
     pub(super) order: u64,
     pub(super) is_secondary: bool,
     /// Details that help the user recognize the cluster.
-    pub(super) cluster: Option<ClusterRecord>,
+    pub(super) cluster: Option<ClusterMetadata>,
     pub(super) keys: u64,
     /// When its incarnation began, if the metadata records that.
     pub(super) began: Option<Timestamp>,
 }
 
-impl KnownBackup {
+impl TimelineBackup {
     /// Returns `revision` and the backup's revision in ascending order.
     #[must_use]
-    pub fn between(&self, revision: i64) -> (i64, i64) {
+    pub fn revision_range(&self, revision: i64) -> (i64, i64) {
         (revision.min(self.revision), revision.max(self.revision))
     }
 }

@@ -2,7 +2,7 @@
 //! states.
 //!
 //! An incarnation is one history of changes. It ends when etcd is reset or restored. The cluster ID
-//! often stays the same and revisions can repeat, so every backup, segment and [`Moment`] belongs
+//! often stays the same and revisions can repeat, so every backup, segment and [`TimelinePoint`] belongs
 //! to an incarnation.
 //!
 //! - `sources`: builds the [`Timeline`] from a repository.
@@ -18,8 +18,8 @@ mod incarnation;
 mod segment_links;
 mod sources;
 
-pub use at_time::Unrecorded;
+pub use at_time::UnknownStateReason;
 pub use error::TimelineError;
 
-pub use incarnation::{IncarnationSpan, KnownBackup, Moment};
+pub use incarnation::{IncarnationSpan, TimelineBackup, TimelinePoint};
 pub use sources::Timeline;

@@ -6,16 +6,16 @@
 use crate::change_log::ChangeLog;
 use crate::directory::compared_pages::ComparedSnapshot;
 use crate::directory::names::snapshot_file;
-use crate::timeline::incarnation::KnownBackup;
-use change_log::{Database, SegmentName};
+use crate::timeline::incarnation::TimelineBackup;
+use change_log::{SegmentName, SourceDatabase};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How many backups of an incarnation are tried, newest first, if some are corrupt.
-const ASKED: usize = 3;
+const MAX_BACKUPS_COMPARED: usize = 3;
 
 /// Groups of backups and chunks of the change log, merged step by step into incarnations.
-pub(super) struct Groups {
+pub(super) struct IncarnationGroups {
     /// The incarnation of each group of backups.
     backups: BTreeMap<(usize, bool), usize>,
     /// The incarnation of each chunk of consecutive segments.
@@ -24,11 +24,11 @@ pub(super) struct Groups {
     newest_with_data: Option<u64>,
 }
 
-impl Groups {
-    pub(super) fn of(backups: &[KnownBackup], names: &[SegmentName]) -> Self {
+impl IncarnationGroups {
+    pub(super) fn new(backups: &[TimelineBackup], names: &[SegmentName]) -> Self {
         let with_data = backups.iter().filter(|backup| backup.revision > 1);
         let newest_with_data = with_data.map(|backup| backup.order).max();
-        let mut groups = Groups {
+        let mut groups = IncarnationGroups {
             backups: BTreeMap::new(),
             chunks: Vec::new(),
             newest_with_data,
@@ -43,17 +43,17 @@ impl Groups {
 
     /// Returns the group of a backup. An emptied etcd is a new incarnation, although its data does
     /// not show that yet.
-    fn key(&self, backup: &KnownBackup) -> (usize, bool) {
+    fn key(&self, backup: &TimelineBackup) -> (usize, bool) {
         let newest = self.newest_with_data;
         let is_emptied = backup.revision <= 1 && newest.is_some_and(|newest| backup.order > newest);
         (backup.life, is_emptied)
     }
 
-    pub(super) fn of_backups(&self) -> Vec<(usize, bool)> {
+    pub(super) fn backup_groups(&self) -> Vec<(usize, bool)> {
         self.backups.keys().copied().collect()
     }
 
-    pub(super) fn is_of(&self, backup: &KnownBackup, group: (usize, bool)) -> bool {
+    pub(super) fn is_in_group(&self, backup: &TimelineBackup, group: (usize, bool)) -> bool {
         self.key(backup) == group
     }
 
@@ -69,21 +69,21 @@ impl Groups {
         all.filter(|one| **one == other).for_each(|one| *one = life);
     }
 
-    pub(super) fn life_of(&self, backup: &KnownBackup) -> usize {
+    pub(super) fn backup_incarnation(&self, backup: &TimelineBackup) -> usize {
         self.backups
             .get(&self.key(backup))
             .copied()
             .unwrap_or_default()
     }
 
-    pub(super) fn life_of_chunk(&self, chunk: usize) -> usize {
+    pub(super) fn chunk_incarnation(&self, chunk: usize) -> usize {
         self.chunks.get(chunk).copied().unwrap_or_default()
     }
 }
 
 /// How well a chunk of the change log matches a group of backups, from worst to best.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Link {
+pub(super) enum SegmentMatch {
     Different,
     /// Compaction removed the records that both had. The backup closest in time wins; the value is
     /// its distance in seconds.
@@ -92,50 +92,65 @@ pub(super) enum Link {
 }
 
 /// Compares a chunk of the change log with the backups of one incarnation, given newest first.
-pub(super) fn link(log: &ChangeLog, segments: &[SegmentName], backups: &[&KnownBackup]) -> Link {
+pub(super) fn match_segments(
+    log: &ChangeLog,
+    segments: &[SegmentName],
+    backups: &[&TimelineBackup],
+) -> SegmentMatch {
     let ids = segments.first().map(|first| first.life.cluster_id);
     let of_cluster = backups.iter().filter(|one| Some(one.cluster_id) == ids);
-    let mut found = Link::Different;
-    for backup in of_cluster.take(ASKED) {
+    let mut found = SegmentMatch::Different;
+    for backup in of_cluster.take(MAX_BACKUPS_COMPARED) {
         match compare(log, segments, backup) {
-            Some(link @ (Link::Same | Link::Different)) => return link,
-            link => found = found.max(link.unwrap_or(Link::Different)),
+            Some(link @ (SegmentMatch::Same | SegmentMatch::Different)) => return link,
+            link => found = found.max(link.unwrap_or(SegmentMatch::Different)),
         }
     }
     found
 }
 
 /// Returns `None` if the backup or a segment is unreadable or corrupt.
-fn compare(log: &ChangeLog, segments: &[SegmentName], backup: &KnownBackup) -> Option<Link> {
+fn compare(
+    log: &ChangeLog,
+    segments: &[SegmentName],
+    backup: &TimelineBackup,
+) -> Option<SegmentMatch> {
     let (first, last) = (segments.first()?, segments.last()?);
-    let of = |is_same| if is_same { Link::Same } else { Link::Different };
+    let of = |is_same| {
+        if is_same {
+            SegmentMatch::Same
+        } else {
+            SegmentMatch::Different
+        }
+    };
     // The log of an etcd that was empty begins with its first change, after its first backup.
     if backup.revision <= 1 {
         return Some(of(first.after.main() <= 1 && first.until >= backup.at));
     }
     let name = backup.path.file_name()?.to_str()?;
     let file = ComparedSnapshot::open(&backup.path.join(snapshot_file(name)))?;
-    let database = Database::open(&file).ok()?;
+    let database = SourceDatabase::open(&file).ok()?;
     let is_before = |name: &&SegmentName| name.to.main() <= backup.revision;
     let before = segments.iter().rfind(is_before);
     let head = log.segment(before.unwrap_or(first)).ok()?;
     let compared = match before {
-        Some(_) => database.has_last_of(head.head()).ok()?,
+        Some(_) => database.has_last_record(head.head()).ok()?,
         None if first.after.main() <= backup.revision => {
-            let (history, _) = log.history_of(std::iter::once(first));
+            let (history, _) = log.history_from_segments(std::iter::once(first));
             Some(history.continues(&database).ok()?)
         }
         None => None,
     };
     let link = match compared {
         Some(is_same) => of(is_same),
-        None if database.fits(head.head()) => {
+        None if database.is_raft_consistent_with(head.head()) => {
             let after = backup.at.duration_since(last.until).as_secs().max(0);
             let before = first.since.duration_since(backup.at).as_secs().max(0);
-            Link::Possible(Reverse(after.max(before).unsigned_abs()))
+            SegmentMatch::Possible(Reverse(after.max(before).unsigned_abs()))
         }
-        None => Link::Different,
+        None => SegmentMatch::Different,
     };
-    let is_damaged = link == Link::Different && file.damage(&backup.path, &|| ()).is_some();
+    let is_damaged =
+        link == SegmentMatch::Different && file.find_corruption(&backup.path, &|| ()).is_some();
     (!is_damaged).then_some(link)
 }

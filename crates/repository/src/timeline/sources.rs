@@ -2,10 +2,10 @@
 
 use super::error::TimelineError;
 use crate::change_log::{ChangeLog, taken_at};
-use crate::directory::{Entry, Repository};
-use crate::timeline::incarnation::{IncarnationSpan, KnownBackup, Moment};
-use crate::timeline::segment_links::{Groups, Link, link};
-use change_log::{History, IncarnationId, SegmentName};
+use crate::directory::{Repository, RepositoryEntry};
+use crate::timeline::incarnation::{IncarnationSpan, TimelineBackup, TimelinePoint};
+use crate::timeline::segment_links::{IncarnationGroups, SegmentMatch, match_segments};
+use change_log::{IncarnationId, LogHistory, SegmentName};
 use jiff::Timestamp;
 use policy::metadata::Level;
 use std::collections::BTreeMap;
@@ -16,23 +16,23 @@ pub struct Timeline {
     /// Segments in the order in which they were recorded, each with its incarnation.
     pub(super) segments: Vec<(SegmentName, usize)>,
     /// Sorted by time.
-    pub(super) backups: Vec<KnownBackup>,
+    pub(super) backups: Vec<TimelineBackup>,
 }
 
-fn known_of(repository: &Repository, entries: &[Entry]) -> Vec<KnownBackup> {
+fn verified_backups(repository: &Repository, entries: &[RepositoryEntry]) -> Vec<TimelineBackup> {
     let candidates = repository.candidates(entries, &|| ());
     let candidates: BTreeMap<_, _> = candidates
         .iter()
         .map(|one| (one.name.as_str(), one))
         .collect();
     let proven = entries.iter().filter_map(|entry| {
-        let record = entry.record()?;
+        let record = entry.metadata()?;
         if !record.verified.contains(&Level::Content) {
             return None;
         }
         let candidate = candidates.get(entry.name.as_str());
         let recorded = candidate.and_then(|one| one.recorded_life.as_ref());
-        Some(KnownBackup {
+        Some(TimelineBackup {
             path: repository.root().join(&entry.name),
             // Backups of unknown incarnation must not be grouped with a known one.
             life: candidate.and_then(|one| one.life).unwrap_or(usize::MAX),
@@ -51,34 +51,41 @@ fn known_of(repository: &Repository, entries: &[Entry]) -> Vec<KnownBackup> {
 
 impl Timeline {
     /// Builds the timeline from the verified backups in `entries` and the change log.
-    pub fn of(repository: &Repository, entries: &[Entry]) -> Result<Self, TimelineError> {
-        let log = ChangeLog::of(repository);
-        let names: Vec<_> = log.stored()?.into_iter().map(|one| one.name).collect();
-        let mut backups = known_of(repository, entries);
-        let mut groups = Groups::of(&backups, &names);
+    pub fn load(
+        repository: &Repository,
+        entries: &[RepositoryEntry],
+    ) -> Result<Self, TimelineError> {
+        let log = ChangeLog::for_repository(repository);
+        let names: Vec<_> = log
+            .list_segments()?
+            .into_iter()
+            .map(|one| one.name)
+            .collect();
+        let mut backups = verified_backups(repository, entries);
+        let mut groups = IncarnationGroups::new(&backups, &names);
         let chunks = || names.chunk_by(|one, next| one.life == next.life);
         for (chunk, segments) in chunks().enumerate() {
-            let links = groups.of_backups().into_iter().map(|group| {
-                let of_group = backups.iter().filter(|one| groups.is_of(one, group));
+            let links = groups.backup_groups().into_iter().map(|group| {
+                let of_group = backups.iter().filter(|one| groups.is_in_group(one, group));
                 let mut newest_first: Vec<_> = of_group.collect();
                 newest_first.sort_by_key(|backup| std::cmp::Reverse(backup.order));
-                (link(&log, segments, &newest_first), group)
+                (match_segments(&log, segments, &newest_first), group)
             });
             let links: Vec<_> = links.collect();
             let best = links.iter().map(|(link, _)| *link).max();
             for (link, group) in links {
-                if Some(link) == best && link != Link::Different {
+                if Some(link) == best && link != SegmentMatch::Different {
                     groups.join(chunk, group);
                 }
             }
         }
         let segments = chunks().enumerate().flat_map(|(chunk, segments)| {
-            let life = groups.life_of_chunk(chunk);
+            let life = groups.chunk_incarnation(chunk);
             segments.iter().map(move |name| (*name, life))
         });
         let segments = segments.collect();
         for backup in &mut backups {
-            backup.life = groups.life_of(backup);
+            backup.life = groups.backup_incarnation(backup);
         }
         backups.sort_by_key(|backup| (backup.at, backup.revision));
         Ok(Timeline {
@@ -90,13 +97,13 @@ impl Timeline {
 
     /// Returns the verified backups, oldest first.
     #[must_use]
-    pub fn backups(&self) -> &[KnownBackup] {
+    pub fn backups(&self) -> &[TimelineBackup] {
         &self.backups
     }
 
     /// Returns the segments of an incarnation, split wherever the change log's own incarnation
     /// changes.
-    pub fn logged(&self, life: usize) -> Vec<Vec<SegmentName>> {
+    pub fn incarnation_chunks(&self, life: usize) -> Vec<Vec<SegmentName>> {
         let of_life = self.segments.iter().filter(|(_, of)| *of == life);
         let names: Vec<_> = of_life.map(|(name, _)| *name).collect();
         let chunks = names.chunk_by(|one, next| one.life == next.life);
@@ -104,7 +111,7 @@ impl Timeline {
     }
 
     /// Returns all chunks of the change log in order, each with its incarnation.
-    pub fn parts(&self) -> Vec<(usize, Vec<SegmentName>)> {
+    pub fn log_chunks(&self) -> Vec<(usize, Vec<SegmentName>)> {
         let parts = self
             .segments
             .chunk_by(|(one, _), (next, _)| one.life == next.life);
@@ -116,21 +123,21 @@ impl Timeline {
     }
 
     /// Maps an incarnation of the change log to its number in the timeline.
-    pub fn life_in_log(&self, life: IncarnationId) -> Option<usize> {
+    pub fn incarnation_number(&self, life: IncarnationId) -> Option<usize> {
         let mut segments = self.segments.iter();
         let (_, found) = segments.find(|(name, _)| name.life == life)?;
         Some(*found)
     }
 
     /// Loads the history of the given segments. Unreadable segments count as missing.
-    pub fn history_of(&self, names: &[SegmentName]) -> History<'static> {
-        self.log.history_of(names.iter()).0
+    pub fn load_history(&self, names: &[SegmentName]) -> LogHistory<'static> {
+        self.log.history_from_segments(names.iter()).0
     }
 
     /// Returns the incarnations and their numbers, newest first.
     #[must_use]
-    pub fn lives(&self) -> Vec<(usize, IncarnationSpan)> {
-        let running = self.running();
+    pub fn incarnations(&self) -> Vec<(usize, IncarnationSpan)> {
+        let running = self.running_incarnation();
         let mut lives: BTreeMap<usize, IncarnationSpan> = BTreeMap::new();
         let mut see = |life, since: Timestamp, until: Timestamp| {
             let known = lives.entry(life).or_insert(IncarnationSpan {
@@ -167,8 +174,8 @@ impl Timeline {
 
     /// Returns the incarnation of `moment`, unless it is the running one.
     #[must_use]
-    pub fn life_of(&self, moment: &Moment) -> Option<IncarnationSpan> {
-        let mut lives = self.lives().into_iter();
+    pub fn previous_incarnation(&self, moment: &TimelinePoint) -> Option<IncarnationSpan> {
+        let mut lives = self.incarnations().into_iter();
         let (_, life) = lives.find(|(number, _)| *number == moment.life)?;
         Some(life).filter(|life| !life.is_running)
     }
@@ -176,7 +183,7 @@ impl Timeline {
     /// Returns the running incarnation: that of the backup with the highest sequence number,
     /// regardless of the clock, or one that began after it.
     #[must_use]
-    pub fn running(&self) -> Option<usize> {
+    pub fn running_incarnation(&self) -> Option<usize> {
         // An imported backup may be of another cluster, so it counts only if there is no local one.
         let backup = self
             .backups

@@ -2,7 +2,7 @@
 
 use crate::directory::RepositoryError;
 use crate::verify::snapshot::VerifyError;
-use disk::regular_file::OpenError;
+use disk::regular_file::FileOpenError;
 use std::io;
 use std::path::{Path, PathBuf};
 use text::size::mib;
@@ -29,7 +29,7 @@ pub enum TransferError {
     #[error(transparent)]
     Repository(#[from] RepositoryError),
     #[error(transparent)]
-    Open(#[from] OpenError),
+    Open(#[from] FileOpenError),
     #[error("cannot send backup {name}: {source}")]
     Send { name: String, source: io::Error },
     #[error("the received backup is invalid: {0}")]

@@ -1,30 +1,30 @@
 //! Stages a received backup until it is verified and published.
 
 use super::error::TransferError;
-use crate::directory::names::{RECORD_FILE, snapshot_file};
-use crate::directory::time_of_name;
-use crate::directory::{Repository, Space, Staging};
-use crate::verify::report::Report;
-use crate::verify::snapshot::{Level, Options, verify_new};
+use crate::directory::names::{METADATA_FILE, snapshot_file};
+use crate::directory::parse_backup_time;
+use crate::directory::{FilesystemSpace, Repository, StagingDir};
+use crate::verify::report::VerifyReport;
+use crate::verify::snapshot::{VerifyLevel, VerifyOptions, verify_new};
 use disk::durable_file;
-use disk::progress::Monitor;
-use policy::metadata::Record;
+use disk::progress::ProgressMonitor;
+use policy::metadata::BackupMetadata;
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
 const CHUNK_BYTES: usize = 1 << 18;
 
 /// A received backup that is not published yet. Dropping it removes its files.
-pub struct Arrived {
+pub struct IncomingBackup {
     /// The metadata as it was sent.
-    pub record: Record,
-    pub(super) staging: Staging,
+    pub record: BackupMetadata,
+    pub(super) staging: StagingDir,
 }
 
-impl Arrived {
+impl IncomingBackup {
     /// Stages a backup under `dir`. The caller writes its files, and the metadata last.
-    pub fn begin(dir: &Path, name: &str, record: Record) -> Result<Self, TransferError> {
-        if time_of_name(name).is_none() {
+    pub fn begin(dir: &Path, name: &str, record: BackupMetadata) -> Result<Self, TransferError> {
+        if parse_backup_time(name).is_none() {
             return Err(TransferError::Broken(format!(
                 "{name:?} is not a valid backup name"
             )));
@@ -33,13 +33,13 @@ impl Arrived {
         if place.symlink_metadata().is_ok() {
             return Err(TransferError::There { place });
         }
-        let staging = Staging::beside(&place, name)?;
-        Ok(Arrived { record, staging })
+        let staging = StagingDir::beside(&place, name)?;
+        Ok(IncomingBackup { record, staging })
     }
 
     /// Returns the staging path of one of the backup's files.
     pub fn path(&self, file: &str) -> Result<PathBuf, TransferError> {
-        if file.is_empty() || file.starts_with('.') || file.contains('/') || file == RECORD_FILE {
+        if file.is_empty() || file.starts_with('.') || file.contains('/') || file == METADATA_FILE {
             return Err(TransferError::Broken(format!(
                 "{file:?} is not a valid backup file name"
             )));
@@ -53,9 +53,9 @@ impl Arrived {
     }
 
     /// Writes the metadata. Call this after all other files are written.
-    pub fn write_record(&self) -> Result<(), TransferError> {
+    pub fn write_metadata(&self) -> Result<(), TransferError> {
         let json = self.record.to_json().map_err(io::Error::other);
-        self.write(RECORD_FILE, |path| durable_file::write(path, &json?))
+        self.write(METADATA_FILE, |path| durable_file::write(path, &json?))
     }
 
     #[must_use]
@@ -67,18 +67,21 @@ impl Arrived {
     pub(crate) fn set_sequence(&mut self, sequence: u64) -> Result<(), TransferError> {
         self.record.sequence = sequence;
         let json = self.record.to_json().map_err(io::Error::other);
-        self.write(RECORD_FILE, |path| durable_file::replace(path, &json?))
+        self.write(METADATA_FILE, |path| durable_file::replace(path, &json?))
     }
 
     /// Verifies the backup and publishes it if it is intact. Corruption is not an error; it is in
     /// the report.
-    pub fn prove(mut self, monitor: &dyn Monitor) -> Result<(PathBuf, Report), TransferError> {
-        let options = Options {
-            level: Level::Content,
+    pub fn verify_and_publish(
+        mut self,
+        monitor: &dyn ProgressMonitor,
+    ) -> Result<(PathBuf, VerifyReport), TransferError> {
+        let options = VerifyOptions {
+            level: VerifyLevel::Content,
             trailer_optional: false,
         };
         let report = verify_new(self.staging.dir(), &options, monitor)?;
-        let place = self.staging.place().to_path_buf();
+        let place = self.staging.final_path().to_path_buf();
         if report.ok {
             if let Some(dir) = place.parent().filter(|_| !self.staging.is_in_repository()) {
                 let sequence = sequence_among(dir, self.name(), self.record.sequence);
@@ -99,14 +102,14 @@ fn sequence_among(dir: &Path, name: &str, own: u64) -> u64 {
     let entries = entries.unwrap_or_default();
     let there = entries
         .iter()
-        .filter_map(|entry| Some((entry.record()?.sequence, entry.name.as_str())));
+        .filter_map(|entry| Some((entry.metadata()?.sequence, entry.name.as_str())));
     // Equal sequence numbers are ordered by name.
     let older = there.clone().filter(|(_, other)| *other < name).max();
     let next = older.or_else(|| there.min());
     next.map_or(own, |(sequence, _)| sequence)
 }
 
-impl Arrived {
+impl IncomingBackup {
     pub(super) fn write(
         &self,
         file: &str,
@@ -116,17 +119,21 @@ impl Arrived {
         write(&path).map_err(TransferError::write("write", &path))
     }
 
-    pub(super) fn has_room_for(&self, file: &str, size_bytes: u64) -> Result<(), TransferError> {
-        let free_bytes = Space::at(self.staging.dir())?.free_bytes;
+    pub(super) fn ensure_space_for(
+        &self,
+        file: &str,
+        size_bytes: u64,
+    ) -> Result<(), TransferError> {
+        let free_bytes = FilesystemSpace::measure(self.staging.dir())?.free_bytes;
         if size_bytes <= free_bytes {
             return Ok(());
         }
         Err(TransferError::Short {
             place: self
                 .staging
-                .place()
+                .final_path()
                 .parent()
-                .unwrap_or(self.staging.place())
+                .unwrap_or(self.staging.final_path())
                 .into(),
             file: file.into(),
             size_bytes,
@@ -140,7 +147,7 @@ impl Arrived {
         file: &str,
         input: &mut impl Read,
         also: &mut impl Write,
-        monitor: &dyn Monitor,
+        monitor: &dyn ProgressMonitor,
     ) -> Result<u64, TransferError> {
         let path = self.staging.path(file);
         let mut out = durable_file::create(&path).map_err(TransferError::write("create", &path))?;

@@ -12,6 +12,6 @@ mod tests;
 pub mod volume;
 
 pub use error::TransferError;
-pub use incoming::Arrived;
-pub(crate) use stream::take_from;
-pub use stream::{chosen, send, take};
+pub use incoming::IncomingBackup;
+pub(crate) use stream::copy_from_repository;
+pub use stream::{receive_backup, select_backup, send_backup};

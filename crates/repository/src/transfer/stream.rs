@@ -4,17 +4,17 @@
 //! it is complete and verified again.
 
 use super::error::TransferError;
-use crate::directory::names::RECORD_FILE;
-use crate::directory::time_of_name;
-use crate::directory::{Backup, Entry, MAX_RECORD_BYTES, Repository, Staging};
+use crate::directory::names::METADATA_FILE;
+use crate::directory::parse_backup_time;
+use crate::directory::{MAX_METADATA_BYTES, Repository, RepositoryEntry, StagingDir, StoredBackup};
 use crate::directory::{UNKNOWN_REPOSITORY, describe_imported};
-use crate::transfer::incoming::Arrived;
-use crate::verify::digest::Hashed;
-use disk::direct_read::DeviceFile;
+use crate::transfer::incoming::IncomingBackup;
+use crate::verify::digest::HashingWriter;
+use disk::direct_read::UncachedFile;
 use disk::durable_file;
-use disk::progress::Monitor;
+use disk::progress::ProgressMonitor;
 use disk::regular_file::read_small;
-use policy::metadata::Record;
+use policy::metadata::BackupMetadata;
 use std::io::{self, Read, Write};
 use std::path::Path;
 
@@ -23,7 +23,7 @@ const MAX_FILES: usize = 32;
 
 /// Writes the named backup, or else the newest verified one, as a tar archive. The backup may
 /// safely be removed during the transfer.
-pub fn send(
+pub fn send_backup(
     repository: &Repository,
     name: Option<&str>,
     out: impl Write,
@@ -36,7 +36,7 @@ pub fn send(
     };
     let mut files = Vec::new();
     for file in backup.files() {
-        files.push((file, DeviceFile::open(&backup.path(file))?));
+        files.push((file, UncachedFile::open(&backup.path(file))?));
     }
     let mut tar = tar::Builder::new(out);
     for (file, opened) in files {
@@ -55,23 +55,26 @@ pub fn send(
 }
 
 /// Returns the named backup, or else the newest verified one that is not imported.
-pub fn chosen(repository: &Repository, name: Option<&str>) -> Result<Backup, TransferError> {
-    choose(repository, name, Entry::is_imported)
+pub fn select_backup(
+    repository: &Repository,
+    name: Option<&str>,
+) -> Result<StoredBackup, TransferError> {
+    choose(repository, name, RepositoryEntry::is_imported)
 }
 
 fn choose(
     repository: &Repository,
     name: Option<&str>,
-    is_skipped: fn(&Entry) -> bool,
-) -> Result<Backup, TransferError> {
+    is_skipped: fn(&RepositoryEntry) -> bool,
+) -> Result<StoredBackup, TransferError> {
     let entries = repository.entries()?;
-    let wanted = |entry: &&Entry| match (name, entry.candidate()) {
+    let wanted = |entry: &&RepositoryEntry| match (name, entry.candidate()) {
         (Some(name), Some(candidate)) => candidate.name == name,
         (None, Some(candidate)) => candidate.verified && !is_skipped(entry),
         (_, None) => false,
     };
     let found = entries.iter().find(wanted);
-    if let Some(backup) = found.and_then(Entry::backup) {
+    if let Some(backup) = found.and_then(RepositoryEntry::backup) {
         return Ok(backup.clone());
     }
     let root = repository.root().to_path_buf();
@@ -83,7 +86,7 @@ fn choose(
             None => TransferError::NoneProven { root },
         });
     };
-    let backups = entries.iter().filter(|entry| entry.record().is_some());
+    let backups = entries.iter().filter(|entry| entry.metadata().is_some());
     let there: Vec<_> = backups.map(|entry| entry.name.as_str()).collect();
     Err(TransferError::NoBackup {
         root,
@@ -97,43 +100,47 @@ fn choose(
 }
 
 /// Receives a backup into a staging directory under `dir`. Leaves nothing behind on failure.
-pub fn take(input: impl Read, dir: &Path, monitor: &dyn Monitor) -> Result<Arrived, TransferError> {
+pub fn receive_backup(
+    input: impl Read,
+    dir: &Path,
+    monitor: &dyn ProgressMonitor,
+) -> Result<IncomingBackup, TransferError> {
     let broken = |error: io::Error| TransferError::Broken(error.to_string());
     let mut tar = tar::Archive::new(input);
     // Raw entries: otherwise `tar` reads a long name into memory, whatever its claimed length.
     let mut entries = tar.entries().map_err(broken)?.raw(true);
     let first = entries.next().transpose().map_err(broken)?;
     let mut first = first.ok_or_else(|| TransferError::Cut("no data was received".into()))?;
-    let (name, file) = names_of(&first)?;
-    if file != RECORD_FILE || time_of_name(&name).is_none() {
+    let (name, file) = parse_entry_path(&first)?;
+    if file != METADATA_FILE || parse_backup_time(&name).is_none() {
         return Err(TransferError::Broken(format!(
-            "expected {RECORD_FILE} as the first file, found {name:?}/{file:?}"
+            "expected {METADATA_FILE} as the first file, found {name:?}/{file:?}"
         )));
     }
-    if first.size() > MAX_RECORD_BYTES {
+    if first.size() > MAX_METADATA_BYTES {
         return Err(TransferError::Broken(format!(
-            "{RECORD_FILE} is too large: {} bytes (limit {MAX_RECORD_BYTES})",
+            "{METADATA_FILE} is too large: {} bytes (limit {MAX_METADATA_BYTES})",
             first.size()
         )));
     }
     let mut json = Vec::new();
     first.read_to_end(&mut json).map_err(broken)?;
-    let record = Record::from_json(&json)
-        .map_err(|error| TransferError::Broken(format!("{RECORD_FILE}: {error}")))?;
+    let record = BackupMetadata::from_json(&json)
+        .map_err(|error| TransferError::Broken(format!("{METADATA_FILE}: {error}")))?;
     if record.sha256.len() > MAX_FILES {
         return Err(TransferError::Broken(format!(
-            "{RECORD_FILE} lists too many files: {} (limit {MAX_FILES})",
+            "{METADATA_FILE} lists too many files: {} (limit {MAX_FILES})",
             record.sha256.len()
         )));
     }
     let mut missing = record.sha256.clone();
-    let mut arrived = Arrived::begin(dir, &name, record)?;
+    let mut arrived = IncomingBackup::begin(dir, &name, record)?;
     if arrived.record.repository_id.is_some() {
-        arrived.write(RECORD_FILE, |path| durable_file::write(path, &json))?;
+        arrived.write(METADATA_FILE, |path| durable_file::write(path, &json))?;
     } else {
         // Older versions wrote no repository ID. Without one, the backup could pass as local.
         arrived.record.repository_id = Some(UNKNOWN_REPOSITORY.into());
-        arrived.write_record()?;
+        arrived.write_metadata()?;
     }
     for entry in entries {
         let mut entry = entry.map_err(|error| match error.kind() {
@@ -143,7 +150,7 @@ pub fn take(input: impl Read, dir: &Path, monitor: &dyn Monitor) -> Result<Arriv
             }
             _ => broken(error),
         })?;
-        let (name, file) = names_of(&entry)?;
+        let (name, file) = parse_entry_path(&entry)?;
         let expected = missing.remove(&file).filter(|_| name == arrived.name());
         let Some(expected) = expected else {
             return Err(TransferError::Broken(format!(
@@ -151,10 +158,10 @@ pub fn take(input: impl Read, dir: &Path, monitor: &dyn Monitor) -> Result<Arriv
                 arrived.name()
             )));
         };
-        arrived.has_room_for(&file, entry.size())?;
+        arrived.ensure_space_for(&file, entry.size())?;
         monitor.step("copying", entry.size());
         let size_bytes = entry.size();
-        let mut hashed = Hashed::new(io::sink());
+        let mut hashed = HashingWriter::new(io::sink());
         let bytes = arrived.copy(&file, &mut entry, &mut hashed, monitor)?;
         if bytes < size_bytes {
             return Err(TransferError::Cut(format!(
@@ -178,27 +185,27 @@ pub fn take(input: impl Read, dir: &Path, monitor: &dyn Monitor) -> Result<Arriv
 
 /// Copies the backup that `staging` names from a local repository. The content is checked against
 /// the metadata later, during verification.
-pub(crate) fn take_from(
+pub(crate) fn copy_from_repository(
     repository: &Repository,
-    staging: Staging,
-    monitor: &dyn Monitor,
-) -> Result<Arrived, TransferError> {
-    let backup = chosen(repository, Some(staging.name()))?;
+    staging: StagingDir,
+    monitor: &dyn ProgressMonitor,
+) -> Result<IncomingBackup, TransferError> {
+    let backup = select_backup(repository, Some(staging.name()))?;
     // Open all files first, because the backup may be removed during the copy.
     let mut files = Vec::new();
     for file in backup.record.sha256.keys() {
-        files.push((file, DeviceFile::open(&backup.path(file))?));
+        files.push((file, UncachedFile::open(&backup.path(file))?));
     }
-    let broken = |error: String| TransferError::Broken(format!("{RECORD_FILE}: {error}"));
-    let json = read_small(&backup.path(RECORD_FILE), MAX_RECORD_BYTES)
+    let broken = |error: String| TransferError::Broken(format!("{METADATA_FILE}: {error}"));
+    let json = read_small(&backup.path(METADATA_FILE), MAX_METADATA_BYTES)
         .map_err(|error| broken(error.to_string()))?;
-    let arrived = Arrived {
-        record: Record::from_json(&json).map_err(|error| broken(error.to_string()))?,
+    let arrived = IncomingBackup {
+        record: BackupMetadata::from_json(&json).map_err(|error| broken(error.to_string()))?,
         staging,
     };
-    arrived.write(RECORD_FILE, |path| durable_file::write(path, &json))?;
+    arrived.write(METADATA_FILE, |path| durable_file::write(path, &json))?;
     for (file, opened) in files {
-        arrived.has_room_for(file, opened.size_bytes)?;
+        arrived.ensure_space_for(file, opened.size_bytes)?;
         monitor.step("copying", opened.size_bytes);
         // Do not let the kernel share the blocks: one disk error would corrupt both copies.
         arrived.copy(file, &mut opened.into_reader(), &mut io::sink(), monitor)?;
@@ -207,7 +214,7 @@ pub(crate) fn take_from(
 }
 
 /// Splits an entry's path into the backup name and the file name, and rejects any other path.
-fn names_of(entry: &tar::Entry<'_, impl Read>) -> Result<(String, String), TransferError> {
+fn parse_entry_path(entry: &tar::Entry<'_, impl Read>) -> Result<(String, String), TransferError> {
     let bytes = entry.path_bytes();
     let path = String::from_utf8_lossy(&bytes).into_owned();
     match path.split_once('/') {
@@ -229,7 +236,7 @@ fn names_of(entry: &tar::Entry<'_, impl Read>) -> Result<(String, String), Trans
 #[cfg(test)]
 mod tests {
     use super::*;
-    use disk::progress::Silent;
+    use disk::progress::NoopMonitor;
     use ring::digest::{SHA256, digest};
     use serde_json::{Value, json};
     use text::hex::hex;
@@ -268,16 +275,16 @@ mod tests {
     }
 
     fn sent(files: &[(String, Vec<u8>)]) -> Vec<(String, Vec<u8>)> {
-        let record = (RECORD_FILE.to_string(), record(files));
+        let record = (METADATA_FILE.to_string(), record(files));
         std::iter::once(record)
             .chain(files.iter().cloned())
             .map(|(file, bytes)| (format!("{NAME}/{file}"), bytes))
             .collect()
     }
 
-    fn refused(bytes: &[u8], why: &str) {
+    fn assert_rejected(bytes: &[u8], why: &str) {
         let dir = tempfile::tempdir().unwrap();
-        let Err(error) = take(bytes, dir.path(), &Silent) else {
+        let Err(error) = receive_backup(bytes, dir.path(), &NoopMonitor) else {
             panic!("it was taken, and should not be: {why}");
         };
         assert!(error.to_string().contains(why), "{error}: expected {why}");
@@ -285,9 +292,9 @@ mod tests {
     }
 
     #[test]
-    fn what_was_sent_is_taken_as_it_is() {
+    fn receives_files_unchanged() {
         let dir = tempfile::tempdir().unwrap();
-        let arrived = take(&*archive(&sent(&files())), dir.path(), &Silent).unwrap();
+        let arrived = receive_backup(&*archive(&sent(&files())), dir.path(), &NoopMonitor).unwrap();
         assert_eq!(arrived.name(), NAME);
         for (file, bytes) in files() {
             assert_eq!(std::fs::read(arrived.staging.path(&file)).unwrap(), bytes);
@@ -298,23 +305,23 @@ mod tests {
     }
 
     #[test]
-    fn what_ends_too_soon_is_not_taken_wherever_it_ends() {
+    fn rejects_stream_truncated_at_any_offset() {
         let whole = archive(&sent(&files()));
         // After the last file there are only zeros, so nothing is lost without them.
         let needed = whole.len() - 2 * 512;
         let last_padding = 512 - 6;
         for end in (0..needed - last_padding).step_by(61) {
-            refused(&whole[..end], "the received backup is");
+            assert_rejected(&whole[..end], "the received backup is");
         }
     }
 
     #[test]
-    fn a_file_that_ends_too_soon_is_not_told_as_one_with_another_digest() {
+    fn truncation_is_not_reported_as_digest_mismatch() {
         let whole = archive(&sent(&files()));
         // Cut the stream in the middle of the snapshot, which follows the metadata.
         let head = whole.len() - archive(&sent(&files())[1..]).len() + 512;
         let dir = tempfile::tempdir().unwrap();
-        let taken = take(&whole[..head + 1000], dir.path(), &Silent);
+        let taken = receive_backup(&whole[..head + 1000], dir.path(), &NoopMonitor);
         let Err(TransferError::Cut(problem)) = taken else {
             panic!("{:?}", taken.err());
         };
@@ -323,13 +330,13 @@ mod tests {
     }
 
     #[test]
-    fn only_what_the_record_names_is_taken() {
+    fn accepts_only_files_listed_in_metadata() {
         let mut more = sent(&files());
         more.push((format!("{NAME}/more"), Vec::new()));
-        refused(&archive(&more), "more does not belong");
+        assert_rejected(&archive(&more), "more does not belong");
         let mut elsewhere = sent(&files());
         elsewhere[2].0 = "2026-11-22_031501/blocks".into();
-        refused(&archive(&elsewhere), "does not belong");
+        assert_rejected(&archive(&elsewhere), "does not belong");
         for path in [
             "../blocks",
             "/etc/passwd",
@@ -341,36 +348,36 @@ mod tests {
         ] {
             let mut all = sent(&files());
             all[1].0 = path.into();
-            refused(&archive(&all), "is not a valid backup file");
+            assert_rejected(&archive(&all), "is not a valid backup file");
         }
         let mut twice = sent(&files());
         twice.push(twice[2].clone());
-        refused(&archive(&twice), "does not belong");
+        assert_rejected(&archive(&twice), "does not belong");
         let mut without = sent(&files());
         without.pop();
-        refused(&archive(&without), "the stream ended before blocks");
+        assert_rejected(&archive(&without), "the stream ended before blocks");
         let mut other = sent(&files());
         other[2].1[0] ^= 1;
-        refused(&archive(&other), "SHA-256 mismatch");
+        assert_rejected(&archive(&other), "SHA-256 mismatch");
         let first = sent(&files()).split_off(1);
-        refused(&archive(&first), "expected backup.json as the first file");
+        assert_rejected(&archive(&first), "expected backup.json as the first file");
         let mut named = sent(&files());
         named[0].0 = "somewhere/backup.json".into();
-        refused(&archive(&named), "expected backup.json as the first file");
+        assert_rejected(&archive(&named), "expected backup.json as the first file");
         let mut large = sent(&files());
-        large[0].1 = vec![b' '; (MAX_RECORD_BYTES + 1) as usize];
-        refused(&archive(&large), "backup.json is too large");
-        refused(b"no archive at all", "the received backup is");
+        large[0].1 = vec![b' '; (MAX_METADATA_BYTES + 1) as usize];
+        assert_rejected(&archive(&large), "backup.json is too large");
+        assert_rejected(b"no archive at all", "the received backup is");
     }
 
     #[test]
-    fn a_byte_that_is_another_is_refused_or_changes_nothing() {
+    fn bit_flip_is_rejected_or_harmless() {
         let whole = archive(&sent(&files()));
         for at in (0..whole.len()).step_by(19) {
             let mut changed = whole.clone();
             changed[at] ^= 1 << (at % 8);
             let dir = tempfile::tempdir().unwrap();
-            let Ok(arrived) = take(&*changed, dir.path(), &Silent) else {
+            let Ok(arrived) = receive_backup(&*changed, dir.path(), &NoopMonitor) else {
                 assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
                 continue;
             };
@@ -381,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_is_said_to_be_long_is_not_read() {
+    fn rejects_long_name_without_reading_it() {
         let mut header = tar::Header::new_gnu();
         header.set_entry_type(tar::EntryType::GNULongName);
         header.set_path("././@LongLink").unwrap();
@@ -389,7 +396,7 @@ mod tests {
         header.set_cksum();
         let name = header.as_bytes().chain(std::io::repeat(b'x'));
         let dir = tempfile::tempdir().unwrap();
-        let Err(error) = take(name, dir.path(), &Silent) else {
+        let Err(error) = receive_backup(name, dir.path(), &NoopMonitor) else {
             panic!("a name of a terabyte was taken");
         };
         assert!(
@@ -399,10 +406,10 @@ mod tests {
     }
 
     #[test]
-    fn nothing_that_is_there_is_written_over() {
+    fn does_not_overwrite_existing_backup() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir(dir.path().join(NAME)).unwrap();
-        let taken = take(&*archive(&sent(&files())), dir.path(), &Silent);
+        let taken = receive_backup(&*archive(&sent(&files())), dir.path(), &NoopMonitor);
         assert!(matches!(taken, Err(TransferError::There { .. })));
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
     }

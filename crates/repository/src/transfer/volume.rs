@@ -4,15 +4,18 @@
 //! Backup servers write only to the node's disk. If they wrote to the volume directly, an
 //! unavailable, full or slow volume would stop all backups.
 
-use crate::directory::{Entry, Locked, Repository, RepositoryError, Space, describe_imported};
+use crate::directory::{
+    FilesystemSpace, LockedRepository, Repository, RepositoryEntry, RepositoryError,
+    describe_imported,
+};
 use crate::prune::prune;
-use crate::transfer::{TransferError, take_from};
-use crate::verify::report::Report;
-use crate::verify::snapshot::{Level, Options, verify};
-use disk::progress::Monitor;
-use policy::retention::rules::Policy;
-use policy::retention::tiers::Keep;
-use policy::retention::volume_copies::{Listed, removals_for_copy, to_copy};
+use crate::transfer::{TransferError, copy_from_repository};
+use crate::verify::report::VerifyReport;
+use crate::verify::snapshot::{VerifyLevel, VerifyOptions, verify};
+use disk::progress::ProgressMonitor;
+use policy::retention::rules::RetentionLimit;
+use policy::retention::tiers::RetentionConfig;
+use policy::retention::volume_copies::{ListedBackup, removals_for_copy, select_to_copy};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -22,11 +25,11 @@ use text::size::mib;
 const MARGIN_BYTES: u64 = 4 << 20;
 
 /// How long to wait for the space of removed copies to become free.
-const FREED_WITHIN: Duration = Duration::from_secs(5);
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const FREE_SPACE_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Default)]
-pub struct Copied {
+pub struct VolumeCopyOutcome {
     /// Names of the new copies, oldest first.
     pub copied: Vec<String>,
     /// The name of each copy that was removed from the volume, and the reason.
@@ -66,14 +69,14 @@ pub enum VolumeError {
 /// was recreated, so that it still sorts after the older copies.
 ///
 /// A backup that cannot be copied does not block newer ones; the last such error is returned.
-pub fn copy_new(
+pub fn copy_new_backups(
     from: &Repository,
     volume: &Path,
-    policy: Policy,
-    monitor: &dyn Monitor,
-) -> Result<Copied, VolumeError> {
+    policy: RetentionLimit,
+    monitor: &dyn ProgressMonitor,
+) -> Result<VolumeCopyOutcome, VolumeError> {
     let locked = Arc::new(Repository::create(volume)?.lock()?);
-    let mut done = Copied::default();
+    let mut done = VolumeCopyOutcome::default();
     for (name, error) in locked.sweep()?.stuck {
         done.warnings.push(format!("cannot remove {name}: {error}"));
     }
@@ -81,11 +84,11 @@ pub fn copy_new(
     let (mut backups, copies) = (from.entries()?, locked.entries()?);
     let imported = describe_imported(&backups);
     backups.retain(|entry| !entry.is_imported());
-    for backup in to_copy(&listed(&backups), &listed(&copies)) {
+    for backup in select_to_copy(&listed(&backups), &listed(&copies)) {
         if monitor.advance(0).is_break() {
             break;
         }
-        let copied = make_room(&locked, backup, &mut done)
+        let copied = free_space_for(&locked, backup, &mut done)
             .and_then(|()| copy(from, &locked, backup.name, monitor));
         match copied {
             Ok(true) => done.copied.push(backup.name.into()),
@@ -97,7 +100,12 @@ pub fn copy_new(
             }
         }
         // Prune after each copy, so that the volume never holds more than one extra backup.
-        let pruned = prune(&locked, Keep::newest(policy), None, monitor)?;
+        let pruned = prune(
+            &locked,
+            RetentionConfig::without_tiers(policy),
+            None,
+            monitor,
+        )?;
         let removed = pruned.removed.into_iter();
         done.removed
             .extend(removed.map(|removal| (removal.name, removal.reason)));
@@ -115,20 +123,24 @@ pub fn copy_new(
     }
 }
 
-fn listed<'l>(entries: &'l [Entry]) -> Vec<Listed<'l>> {
+fn listed<'l>(entries: &'l [RepositoryEntry]) -> Vec<ListedBackup<'l>> {
     let entries = entries.iter();
-    let listed = |entry: &'l Entry| {
-        Some(Listed {
+    let listed = |entry: &'l RepositoryEntry| {
+        Some(ListedBackup {
             name: &entry.name,
-            record: entry.record()?,
+            record: entry.metadata()?,
         })
     };
     entries.filter_map(listed).collect()
 }
 
-fn make_room(volume: &Locked, backup: Listed<'_>, done: &mut Copied) -> Result<(), VolumeError> {
+fn free_space_for(
+    volume: &LockedRepository,
+    backup: ListedBackup<'_>,
+    done: &mut VolumeCopyOutcome,
+) -> Result<(), VolumeError> {
     let needed_bytes = backup.record.written_bytes.saturating_add(MARGIN_BYTES);
-    let space = || Space::at(volume.root()).map(|space| space.free_bytes);
+    let space = || FilesystemSpace::measure(volume.root()).map(|space| space.free_bytes);
     let mut free_bytes = space()?;
     if free_bytes >= needed_bytes {
         return Ok(());
@@ -141,10 +153,10 @@ fn make_room(volume: &Locked, backup: Listed<'_>, done: &mut Copied) -> Result<(
         }
     }
     // Filesystems free space lazily, and a reader may still have a removed copy open.
-    let deadline = Instant::now() + FREED_WITHIN;
+    let deadline = Instant::now() + FREE_SPACE_TIMEOUT;
     free_bytes = space()?;
     while free_bytes < needed_bytes && !done.removed.is_empty() && Instant::now() < deadline {
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(POLL_INTERVAL);
         free_bytes = space()?;
     }
     if free_bytes >= needed_bytes {
@@ -161,9 +173,9 @@ fn make_room(volume: &Locked, backup: Listed<'_>, done: &mut Copied) -> Result<(
 /// Returns `false`, without copying, if the backup has moved to tiered retention in the meantime.
 fn copy(
     from: &Repository,
-    volume: &Arc<Locked>,
+    volume: &Arc<LockedRepository>,
     name: &str,
-    monitor: &dyn Monitor,
+    monitor: &dyn ProgressMonitor,
 ) -> Result<bool, VolumeError> {
     let failed = |source: TransferError| VolumeError::Copy {
         name: name.into(),
@@ -172,11 +184,11 @@ fn copy(
     let newest = volume
         .entries()?
         .iter()
-        .filter_map(|entry| Some(entry.record()?.sequence))
+        .filter_map(|entry| Some(entry.metadata()?.sequence))
         .max()
         .unwrap_or_default();
     let staging = volume.begin_copy(name)?;
-    let mut arrived = take_from(from, staging, monitor).map_err(failed)?;
+    let mut arrived = copy_from_repository(from, staging, monitor).map_err(failed)?;
     if arrived.record.history_of.is_some() {
         return Ok(false);
     }
@@ -185,13 +197,13 @@ fn copy(
             .set_sequence(newest.saturating_add(1))
             .map_err(failed)?;
     }
-    let (_, report) = arrived.prove(monitor).map_err(failed)?;
+    let (_, report) = arrived.verify_and_publish(monitor).map_err(failed)?;
     if report.ok {
         return Ok(true);
     }
     // Check the original to find out which of the two disks is at fault.
-    let of_bytes = Options {
-        level: Level::Trailer,
+    let of_bytes = VerifyOptions {
+        level: VerifyLevel::Trailer,
         trailer_optional: false,
     };
     let original = verify(&from.root().join(name), &of_bytes, monitor);
@@ -208,7 +220,7 @@ fn copy(
     })
 }
 
-fn first_problem(report: &Report) -> String {
+fn first_problem(report: &VerifyReport) -> String {
     let mut checks = report.checks.iter();
     let bad = checks.find(|check| check.ok == Some(false));
     bad.map_or_else(String::new, |check| check.detail.clone())

@@ -3,9 +3,9 @@
 //! Verification needs random access, so a stream is not enough. Formats are detected by content,
 //! not by file name. Each layer is limited to the free space, so a small file cannot fill the disk.
 
-use crate::directory::Space;
+use crate::directory::FilesystemSpace;
 use crate::verify::zip;
-use disk::regular_file::{LocalFile, OpenError};
+use disk::regular_file::{FileOpenError, RegularFile};
 use disk::scratch_file;
 use etcd_file::ReadAt;
 use etcd_file::snapshot_file::Trailer;
@@ -20,12 +20,12 @@ use std::path::Path;
 const HEAD_BYTES: usize = 512;
 /// Maximum nesting depth, as for a compressed snapshot in a compressed archive.
 const MAX_LAYERS: u32 = 4;
-const PIECE_BYTES: usize = 1 << 18;
+const CHUNK_BYTES: usize = 1 << 18;
 /// Anything that unpacks to more than this is not a database that can be verified.
 const MAX_BYTES: u64 = 256 << 30;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Format {
+enum FileFormat {
     /// A bbolt database, recognized by its first meta page.
     Database,
     Gzip,
@@ -37,13 +37,13 @@ enum Format {
     Unknown,
 }
 
-const AS_TEXT: &str = "appears to have been corrupted by a text-mode transfer, such as `kubectl \
+const TEXT_MODE_PROBLEM: &str = "appears to have been corrupted by a text-mode transfer, such as `kubectl \
     exec -t` or PowerShell redirection; copy it again in binary mode";
-const TEXT: &str = "is a text file, not a snapshot. It may be a server error message, a Git LFS \
+const TEXT_FILE_PROBLEM: &str = "is a text file, not a snapshot. It may be a server error message, a Git LFS \
     pointer, or base64-encoded data";
 
-impl Format {
-    fn of(head: &[u8]) -> Format {
+impl FileFormat {
+    fn detect(head: &[u8]) -> FileFormat {
         const MAGIC: [u8; 4] = 0xED0C_DAEDu32.to_le_bytes();
         let at = |start: usize, bytes: &[u8]| {
             head.get(start..)
@@ -51,18 +51,18 @@ impl Format {
         };
         let magic = at(16, &MAGIC) || at(16, &[MAGIC[3], MAGIC[2], MAGIC[1], MAGIC[0]]);
         if magic {
-            return Format::Database;
+            return FileFormat::Database;
         }
         // A text-mode transfer turned the magic number's first byte into a replacement character.
         if at(16, "\u{fffd}".as_bytes()) {
-            return Format::Other(AS_TEXT);
+            return FileFormat::Other(TEXT_MODE_PROBLEM);
         }
         if at(257, b"ustar") {
-            return Format::Tar;
+            return FileFormat::Tar;
         }
         // Some compressors start with a skippable frame.
         if at(0, &[0x28, 0xb5, 0x2f, 0xfd]) || at(1, &[0x2a, 0x4d, 0x18]) {
-            return Format::Zstd;
+            return FileFormat::Zstd;
         }
         let others: [(&[u8], &str); 12] = [
             (
@@ -105,29 +105,31 @@ impl Format {
                 b"Salted__",
                 "is encrypted with OpenSSL; decrypt it first with `openssl enc -d`",
             ),
-            (b"\xff\xfe", AS_TEXT),
-            (b"\xef\xbb\xbf", AS_TEXT),
+            (b"\xff\xfe", TEXT_MODE_PROBLEM),
+            (b"\xef\xbb\xbf", TEXT_MODE_PROBLEM),
         ];
         if at(0, &[0x1f, 0x8b]) {
-            return Format::Gzip;
+            return FileFormat::Gzip;
         }
-        if at(0, zip::FILE) {
-            return Format::Zip;
+        if at(0, zip::LOCAL_HEADER_SIGNATURE) {
+            return FileFormat::Zip;
         }
         let found = others.iter().find(|(start, _)| at(0, start));
         let is_text = |byte: &u8| byte.is_ascii_graphic() || byte.is_ascii_whitespace();
         match found {
-            Some((_, what)) => Format::Other(what),
-            None if !head.is_empty() && head.iter().all(is_text) => Format::Other(TEXT),
-            None => Format::Unknown,
+            Some((_, what)) => FileFormat::Other(what),
+            None if !head.is_empty() && head.iter().all(is_text) => {
+                FileFormat::Other(TEXT_FILE_PROBLEM)
+            }
+            None => FileFormat::Unknown,
         }
     }
 }
 
 /// Opens a snapshot, extracting it first if it is compressed or in an archive.
-pub fn open_snapshot(path: &Path) -> Result<LocalFile, OpenError> {
-    let file = LocalFile::open(path)?;
-    let unusable = |problem: String| OpenError::Unusable {
+pub fn open_snapshot(path: &Path) -> Result<RegularFile, FileOpenError> {
+    let file = RegularFile::open(path)?;
+    let unusable = |problem: String| FileOpenError::Unusable {
         path: path.into(),
         problem,
     };
@@ -138,11 +140,13 @@ pub fn open_snapshot(path: &Path) -> Result<LocalFile, OpenError> {
     if file.read_exact_at(head, 0).is_err() {
         return Ok(file);
     }
-    match Format::of(head) {
-        Format::Database if has_terminal_lines(&file) => Err(unusable(AS_TEXT.into())),
-        Format::Database | Format::Unknown => Ok(file),
-        Format::Other(what) => Err(unusable(what.into())),
-        Format::Gzip | Format::Zstd | Format::Tar | Format::Zip => {
+    match FileFormat::detect(head) {
+        FileFormat::Database if has_crlf_corruption(&file) => {
+            Err(unusable(TEXT_MODE_PROBLEM.into()))
+        }
+        FileFormat::Database | FileFormat::Unknown => Ok(file),
+        FileFormat::Other(what) => Err(unusable(what.into())),
+        FileFormat::Gzip | FileFormat::Zstd | FileFormat::Tar | FileFormat::Zip => {
             let unpacked = unpack(file);
             unpacked.map_err(|error| unusable(format!("cannot be extracted: {error}")))
         }
@@ -151,9 +155,12 @@ pub fn open_snapshot(path: &Path) -> Result<LocalFile, OpenError> {
 
 /// Returns whether a file has the wrong length for a snapshot and only CRLF line endings, as if it
 /// had passed through a terminal.
-fn has_terminal_lines(file: &LocalFile) -> bool {
+fn has_crlf_corruption(file: &RegularFile) -> bool {
     const MIN_LINES: usize = 4;
-    if !matches!(Trailer::of(file.size_bytes()), Trailer::Misplaced { .. }) {
+    if !matches!(
+        Trailer::from_file_size(file.size_bytes()),
+        Trailer::Misplaced { .. }
+    ) {
         return false;
     }
     let mut start = vec![0; file.size_bytes().min(1 << 20) as usize];
@@ -165,50 +172,50 @@ fn has_terminal_lines(file: &LocalFile) -> bool {
     with_return.len() >= MIN_LINES && alone.is_empty()
 }
 
-fn unpack(mut packed: LocalFile) -> io::Result<LocalFile> {
+fn unpack(mut packed: RegularFile) -> io::Result<RegularFile> {
     let dir = scratch_file::dir();
-    let space = Space::at(&dir).map_err(io::Error::other)?;
+    let space = FilesystemSpace::measure(&dir).map_err(io::Error::other)?;
     // Most of the free space may be used, because the file is gone when the command exits.
     let free_bytes = space.free_bytes / 10 * 9;
-    let mut search = Search {
+    let mut search = SnapshotExtractor {
         dir: &dir,
         found: None,
         left_bytes: free_bytes.min(MAX_BYTES),
     };
     search.read(&mut packed, MAX_LAYERS)?;
     match search.found {
-        Some(file) => LocalFile::of(file),
+        Some(file) => RegularFile::from_file(file),
         None => Err(io::Error::other("no etcd snapshot found")),
     }
 }
 
 /// Finds and extracts the single snapshot in an archive.
-struct Search<'d> {
+struct SnapshotExtractor<'d> {
     dir: &'d Path,
     found: Option<File>,
     /// The remaining budget for extracted data, which guards against decompression bombs.
     left_bytes: u64,
 }
 
-impl Search<'_> {
+impl SnapshotExtractor<'_> {
     fn read(&mut self, source: &mut dyn Read, layers: u32) -> io::Result<()> {
         let mut head = Vec::with_capacity(HEAD_BYTES);
         Read::take(&mut *source, HEAD_BYTES as u64).read_to_end(&mut head)?;
-        let format = Format::of(&head);
+        let format = FileFormat::detect(&head);
         let mut whole = head.as_slice().chain(source);
         match format {
-            Format::Database if self.found.is_some() => Err(io::Error::other(
+            FileFormat::Database if self.found.is_some() => Err(io::Error::other(
                 "the archive contains more than one snapshot; extract it manually and \
                  specify the snapshot to use",
             )),
-            Format::Database => {
+            FileFormat::Database => {
                 self.found = Some(self.write(&mut whole)?);
                 Ok(())
             }
             _ if layers == 0 => Ok(()),
-            Format::Gzip => self.read_limited(&mut MultiGzDecoder::new(whole), layers),
-            Format::Zstd => self.read_limited(&mut Frames::new(&mut whole), layers),
-            Format::Tar => {
+            FileFormat::Gzip => self.read_limited(&mut MultiGzDecoder::new(whole), layers),
+            FileFormat::Zstd => self.read_limited(&mut ZstdReader::new(&mut whole), layers),
+            FileFormat::Tar => {
                 // Raw entries: otherwise `tar` reads a long name into memory, whatever its length.
                 let mut archive = tar::Archive::new(whole);
                 for entry in archive.entries()?.raw(true) {
@@ -219,14 +226,14 @@ impl Search<'_> {
                 }
                 Ok(())
             }
-            Format::Zip => zip::read_files(&mut BufReader::new(whole), &mut |file| {
+            FileFormat::Zip => zip::read_files(&mut BufReader::new(whole), &mut |file| {
                 self.limited(file, |search, file| {
                     search.read(file, layers - 1)?;
                     // Drain the entry to reach the next one.
                     io::copy(file, &mut io::sink()).map(drop)
                 })
             }),
-            Format::Other(_) | Format::Unknown => Ok(()),
+            FileFormat::Other(_) | FileFormat::Unknown => Ok(()),
         }
     }
 
@@ -241,7 +248,7 @@ impl Search<'_> {
         source: &mut dyn Read,
         read: impl FnOnce(&mut Self, &mut dyn Read) -> io::Result<()>,
     ) -> io::Result<()> {
-        let mut limited = Limited {
+        let mut limited = LimitedReader {
             source,
             left_bytes: self.left_bytes,
         };
@@ -252,7 +259,7 @@ impl Search<'_> {
 
     fn write(&mut self, source: &mut dyn Read) -> io::Result<File> {
         let mut file = scratch_file::create_file(self.dir)?;
-        let mut piece = vec![0; PIECE_BYTES];
+        let mut piece = vec![0; CHUNK_BYTES];
         loop {
             let length = source.read(&mut piece)?;
             if length == 0 {
@@ -274,12 +281,12 @@ fn too_large() -> io::Error {
     ))
 }
 
-struct Limited<'r> {
+struct LimitedReader<'r> {
     source: &'r mut dyn Read,
     left_bytes: u64,
 }
 
-impl Read for Limited<'_> {
+impl Read for LimitedReader<'_> {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         let length = self.source.read(buf)?;
         self.left_bytes = self
@@ -291,14 +298,14 @@ impl Read for Limited<'_> {
 }
 
 /// Decodes concatenated zstd frames, which some compressors write.
-struct Frames<'r> {
+struct ZstdReader<'r> {
     source: BufReader<&'r mut dyn Read>,
     decoder: FrameDecoder,
 }
 
-impl<'r> Frames<'r> {
+impl<'r> ZstdReader<'r> {
     fn new(source: &'r mut dyn Read) -> Self {
-        Frames {
+        ZstdReader {
             source: BufReader::new(source),
             decoder: FrameDecoder::new(),
         }
@@ -323,7 +330,7 @@ impl<'r> Frames<'r> {
     }
 }
 
-impl Read for Frames<'_> {
+impl Read for ZstdReader<'_> {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         while !buf.is_empty() && self.decoder.can_collect() == 0 {
             if self.decoder.is_finished() {
@@ -431,7 +438,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_is_read_as_people_store_it() {
+    fn opens_compressed_and_archived_snapshots() {
         let plain = database(7);
         let two_frames = [zstd(&plain[..1000]), zstd(&plain[1000..])].concat();
         let two_members = [gzip(&plain[..1000]), gzip(&plain[1000..])].concat();
@@ -460,7 +467,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_not_read_is_named_with_what_to_do() {
+    fn unsupported_files_get_actionable_errors() {
         let plain = database(7);
         let as_text = String::from_utf8_lossy(&plain).into_owned();
         let mut encrypted = zip(&[&plain], Sizes::Before);
@@ -490,10 +497,10 @@ mod tests {
     }
 
     #[test]
-    fn a_small_file_with_endless_data_does_not_fill_the_disk() {
+    fn decompression_bomb_does_not_fill_disk() {
         let dir = scratch_file::dir();
         for packed in [gzip(&database(0)), gzip(&tar(&[&vec![0; 3_000_000]]))] {
-            let mut search = Search {
+            let mut search = SnapshotExtractor {
                 dir: &dir,
                 found: None,
                 left_bytes: 2_000_000,

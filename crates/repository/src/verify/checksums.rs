@@ -1,9 +1,9 @@
 //! Checks a snapshot's bytes against its block hashes or its SHA-256 trailer.
 
 use crate::directory::block_hashes;
-use crate::directory::{Backup, MAX_RECORD_BYTES};
-use crate::verify::report::Check;
-use disk::regular_file::{LocalFile, read_small};
+use crate::directory::{MAX_METADATA_BYTES, StoredBackup};
+use crate::verify::report::VerifyCheck;
+use disk::regular_file::{RegularFile, read_small};
 use etcd_file::ReadAt;
 use etcd_file::snapshot_file::{self, Trailer};
 use policy::metadata::Level as RecordedLevel;
@@ -18,22 +18,22 @@ pub(super) const TRAILER: &str = "trailer";
 /// equivalent, because the trailer was verified when the backup was taken. Returns `None` if the
 /// hashes are unusable or a block differs.
 pub(super) fn check_blocks(
-    file: &LocalFile,
+    file: &RegularFile,
     dir: &Path,
     snapshot: &Path,
-    are_whole: impl FnOnce(&block_hashes::Hashes<'_>) -> bool,
-) -> Option<Check> {
+    are_whole: impl FnOnce(&block_hashes::BlockHashes<'_>) -> bool,
+) -> Option<VerifyCheck> {
     let start = Instant::now();
-    let backup = Backup::read(dir, &name_in(snapshot)).ok()?;
+    let backup = StoredBackup::read(dir, &parse_backup_name(snapshot)).ok()?;
     let hashes = backup.block_hashes().ok()?;
-    let hashes = block_hashes::Hashes::parse(&hashes).ok()?;
+    let hashes = block_hashes::BlockHashes::parse(&hashes).ok()?;
     let is_proven = backup.record.verified.contains(&RecordedLevel::Trailer);
     let sha256 = backup.record.sha256.get(&file_name(snapshot))?;
     if !is_proven || hashes.total_bytes() != file.size_bytes() || !are_whole(&hashes) {
         return None;
     }
     let detail = format!("all block hashes match; SHA-256 {sha256}");
-    Some(Check::new(TRAILER, Some(true), detail, start))
+    Some(VerifyCheck::new(TRAILER, Some(true), detail, start))
 }
 
 fn file_name(path: &Path) -> String {
@@ -46,7 +46,7 @@ pub(super) fn check_trailer(
     trailer: Trailer,
     is_optional: bool,
     progress: &mut dyn FnMut(u64) -> ControlFlow<()>,
-) -> Check {
+) -> VerifyCheck {
     let start = Instant::now();
     let data_bytes = match trailer {
         Trailer::Present { data_bytes } => data_bytes,
@@ -54,25 +54,25 @@ pub(super) fn check_trailer(
             let detail = "cannot verify that the file is complete: it has no SHA-256 trailer. \
                  This is normal for a database file copied from a stopped member. If the file is \
                  a snapshot, it has been truncated";
-            return Check::new(TRAILER, None, detail, start);
+            return VerifyCheck::new(TRAILER, None, detail, start);
         }
         Trailer::Absent => {
             let detail = "no SHA-256 trailer: the file is truncated or is not a snapshot. If it \
                 is a database file from a stopped member, use --level content";
-            return Check::new(TRAILER, Some(false), detail, start);
+            return VerifyCheck::new(TRAILER, Some(false), detail, start);
         }
         Trailer::Misplaced { odd_bytes } => {
             let detail = format!(
                 "invalid SHA-256 trailer: expected 32 bytes, found {odd_bytes}; the file is \
                  truncated or has extra data at the end"
             );
-            return Check::new(TRAILER, Some(false), detail, start);
+            return VerifyCheck::new(TRAILER, Some(false), detail, start);
         }
     };
     match snapshot_file::digests(file, data_bytes, progress) {
         Ok(digests) if digests.stored == digests.computed => {
             let detail = format!("SHA-256 {}", hex(&digests.computed));
-            Check::new(TRAILER, Some(true), detail, start)
+            VerifyCheck::new(TRAILER, Some(true), detail, start)
         }
         Ok(digests) => {
             let detail = format!(
@@ -80,22 +80,22 @@ pub(super) fn check_trailer(
                 hex(&digests.computed),
                 hex(&digests.stored)
             );
-            Check::new(TRAILER, Some(false), detail, start)
+            VerifyCheck::new(TRAILER, Some(false), detail, start)
         }
-        Err(failure) => Check::failed(TRAILER, &failure, start),
+        Err(failure) => VerifyCheck::failed(TRAILER, &failure, start),
     }
 }
 
 /// Describes the byte ranges of a snapshot that do not match the block hashes.
-pub(super) fn damaged_blocks(file: &LocalFile, dir: &Path) -> Vec<String> {
+pub(super) fn describe_corrupt_blocks(file: &RegularFile, dir: &Path) -> Vec<String> {
     const REPORTED: usize = 20;
     // A truncated snapshot has more hashes than blocks, so allow a bounded surplus.
-    let max_bytes = block_hashes::max_bytes(file.size_bytes()).saturating_add(MAX_RECORD_BYTES);
+    let max_bytes = block_hashes::max_bytes(file.size_bytes()).saturating_add(MAX_METADATA_BYTES);
     let Ok(hashes) = read_small(&dir.join(block_hashes::FILE), max_bytes) else {
         return Vec::new();
     };
     let mut go_on = |_| std::ops::ControlFlow::Continue(());
-    match block_hashes::damaged(file, &hashes, REPORTED, &mut go_on) {
+    match block_hashes::find_corrupt_blocks(file, &hashes, REPORTED, &mut go_on) {
         Ok(places) => places
             .into_iter()
             .map(|place| {
@@ -110,7 +110,7 @@ pub(super) fn damaged_blocks(file: &LocalFile, dir: &Path) -> Vec<String> {
 }
 
 /// Derives the backup name from a snapshot's file name.
-pub fn name_in(snapshot: &Path) -> String {
+pub fn parse_backup_name(snapshot: &Path) -> String {
     let file = file_name(snapshot);
     let name = file.strip_prefix("snapshot_").unwrap_or(&file);
     name.strip_suffix(".db").unwrap_or(name).to_string()

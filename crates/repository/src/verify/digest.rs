@@ -5,15 +5,15 @@ use std::io::{self, Write};
 use text::hex::hex;
 
 /// A writer that hashes and counts the bytes that pass through it.
-pub struct Hashed<W> {
+pub struct HashingWriter<W> {
     pub out: W,
     digest: Context,
     pub bytes: u64,
 }
 
-impl<W: Write> Hashed<W> {
+impl<W: Write> HashingWriter<W> {
     pub fn new(out: W) -> Self {
-        Hashed {
+        HashingWriter {
             out,
             digest: Context::new(&SHA256),
             bytes: 0,
@@ -26,7 +26,7 @@ impl<W: Write> Hashed<W> {
     }
 }
 
-impl<W: Write> Write for Hashed<W> {
+impl<W: Write> Write for HashingWriter<W> {
     fn write(&mut self, buf: &[u8]) -> io::Result<usize> {
         let written = self.out.write(buf)?;
         self.digest.update(buf.get(..written).unwrap_or_default());

@@ -1,11 +1,11 @@
 //! Compares the HashKV of a snapshot with that of a live member.
 
-use etcd_client::{HashKv, HashKvAnswer, MemberClient};
-use etcd_file::bolt::Bolt;
-use etcd_file::mvcc::{Summary, hash_kv};
+use etcd_client::{HashKv, HashKvOutcome, MemberClient};
+use etcd_file::bolt::BoltFile;
+use etcd_file::mvcc::{ContentSummary, hash_kv};
 use etcd_file::{Progress, ReadAt};
 
-pub enum Comparison {
+pub enum HashComparison {
     Equal(u32),
     /// Holds the snapshot's hash.
     Differs(u32),
@@ -19,17 +19,20 @@ pub enum Comparison {
 pub struct NotComparable(pub(super) String);
 
 /// Requests the member's HashKV at the snapshot's revision.
-pub async fn ask(member: &MemberClient, summary: &Summary) -> Result<HashKv, NotComparable> {
+pub async fn fetch_member_hash(
+    member: &MemberClient,
+    summary: &ContentSummary,
+) -> Result<HashKv, NotComparable> {
     let revision = summary.current_revision;
     let theirs = match member.hash_kv(revision).await {
-        Ok(HashKvAnswer::Hash(theirs)) => theirs,
-        Ok(HashKvAnswer::Compacted) => {
+        Ok(HashKvOutcome::Hash(theirs)) => theirs,
+        Ok(HashKvOutcome::Compacted) => {
             return Err(NotComparable(format!(
                 "the member has already compacted the snapshot's revision ({revision}); only a \
                  newer snapshot can be compared"
             )));
         }
-        Ok(HashKvAnswer::Future) => {
+        Ok(HashKvOutcome::Future) => {
             return Err(NotComparable(format!(
                 "the member has not reached the snapshot's revision ({revision}); it may be \
                  lagging or belong to a different cluster"
@@ -50,17 +53,17 @@ pub async fn ask(member: &MemberClient, summary: &Summary) -> Result<HashKv, Not
 /// Computes the snapshot's HashKV as the member does, and compares the two.
 pub fn compare(
     data: &dyn ReadAt,
-    summary: &Summary,
+    summary: &ContentSummary,
     theirs: &HashKv,
     progress: Progress<'_>,
-) -> Comparison {
-    let bolt = match Bolt::open(data) {
+) -> HashComparison {
+    let bolt = match BoltFile::open(data) {
         Ok(bolt) => bolt,
-        Err(error) => return Comparison::Impossible(error.to_string()),
+        Err(error) => return HashComparison::Impossible(error.to_string()),
     };
     match hash_kv(&bolt, summary, theirs.compact_revision, progress) {
-        Ok(ours) if ours == theirs.hash => Comparison::Equal(ours),
-        Ok(ours) => Comparison::Differs(ours),
-        Err(error) => Comparison::Impossible(error.to_string()),
+        Ok(ours) if ours == theirs.hash => HashComparison::Equal(ours),
+        Ok(ours) => HashComparison::Differs(ours),
+        Err(error) => HashComparison::Impossible(error.to_string()),
     }
 }

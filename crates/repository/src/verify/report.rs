@@ -1,13 +1,13 @@
 //! Defines the report that a verification produces.
 
-use etcd_file::Failure;
+use etcd_file::FileAccessError;
 use serde::Serialize;
 use std::path::PathBuf;
 use std::time::Instant;
 
 /// The result of a verification. Scripts may rely on the fields up to `checks`.
 #[derive(Debug, Clone, Serialize)]
-pub struct Report {
+pub struct VerifyReport {
     /// True if every requested check ran and passed.
     pub ok: bool,
     /// The hash that `etcdutl snapshot status` shows, as 8 hex digits. Like the numbers below, it
@@ -19,15 +19,15 @@ pub struct Report {
     pub total_keys: Option<u64>,
     /// High-water mark × page size, in bytes.
     pub size_bytes: Option<u64>,
-    pub checks: Vec<Check>,
+    pub checks: Vec<VerifyCheck>,
     pub file: PathBuf,
     #[serde(flatten)]
-    pub details: Option<Details>,
+    pub details: Option<SnapshotDetails>,
 }
 
 /// Additional properties of a verified snapshot.
 #[derive(Debug, Clone, Serialize)]
-pub struct Details {
+pub struct SnapshotDetails {
     /// The revision at which a member starts from this file.
     pub current_revision: i64,
     /// The revision up to which history is compacted, or -1.
@@ -46,7 +46,7 @@ pub struct Details {
 
 /// The result of one check in a verification.
 #[derive(Debug, Clone, Serialize)]
-pub struct Check {
+pub struct VerifyCheck {
     /// `trailer`, `structure`, `content`, `member`, or `files` for the other files of a backup.
     pub name: &'static str,
     /// `None` if the check could not be run.
@@ -63,14 +63,14 @@ pub struct Check {
     pub warnings: Vec<String>,
 }
 
-impl Check {
+impl VerifyCheck {
     pub(crate) fn new(
         name: &'static str,
         ok: Option<bool>,
         detail: impl Into<String>,
         since: Instant,
     ) -> Self {
-        Check {
+        VerifyCheck {
             name,
             ok,
             detail: detail.into(),
@@ -80,13 +80,13 @@ impl Check {
         }
     }
 
-    pub(crate) fn failed(name: &'static str, failure: &Failure, since: Instant) -> Self {
+    pub(crate) fn failed(name: &'static str, failure: &FileAccessError, since: Instant) -> Self {
         // A read error fails the check. Other failures, such as a full temporary directory, say
         // nothing about the file.
         let ok = match failure {
-            Failure::Read { .. } => Some(false),
+            FileAccessError::Read { .. } => Some(false),
             _ => None,
         };
-        Check::new(name, ok, failure.to_string(), since)
+        VerifyCheck::new(name, ok, failure.to_string(), since)
     }
 }

@@ -8,17 +8,17 @@
 //! only with `unsafe`.
 
 use crate::directory::block_hashes;
-use crate::directory::block_hashes::{BLOCK_BYTES, Hashes};
-use crate::directory::{Backup, Repository, RepositoryError};
-use crate::verify::snapshot::unchanged_files;
-use disk::direct_read::DeviceFile;
+use crate::directory::block_hashes::{BLOCK_BYTES, BlockHashes};
+use crate::directory::{Repository, RepositoryError, StoredBackup};
+use crate::verify::snapshot::verify_additional_files;
+use disk::direct_read::UncachedFile;
 use disk::durable_file;
-use disk::progress::{Limited, Monitor, SharedMonitor};
+use disk::progress::{ProgressMonitor, SharedMonitor, ThrottledMonitor};
 use disk::regular_file::read_small;
-use disk::{Disk, DiskHangs};
+use disk::{DiskHangError, DiskWatchdog};
 use etcd_file::ReadAt;
 use jiff::Timestamp;
-use policy::scrub::{Due, KeptBackup, due};
+use policy::scrub::{ScrubCandidate, ScrubPlan, plan_scrub};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::OpenOptions;
 use std::io;
@@ -32,10 +32,10 @@ const MAX_TIMES_BYTES: u64 = 1 << 20;
 /// Low enough not to affect etcd.
 const BYTES_PER_S: u64 = 16 << 20;
 /// A backup with this many corrupt blocks is not repaired.
-const MAX_PLACES: usize = 4096;
+const MAX_CORRUPT_BLOCKS: usize = 4096;
 /// Backup runs wait for a repair, and a failing disk takes seconds per bad block. Blocks that
 /// remain are repaired on another day.
-const REPAIRS_WITHIN: Duration = Duration::from_secs(20);
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ScrubResult {
@@ -58,7 +58,7 @@ pub enum ScrubError {
     #[error(transparent)]
     Repository(#[from] RepositoryError),
     #[error(transparent)]
-    DiskHangs(#[from] DiskHangs),
+    DiskHangs(#[from] DiskHangError),
     #[error("stopped")]
     Stopped,
     #[error("the backup was removed")]
@@ -71,7 +71,7 @@ pub struct Scrubber {
     pub repository: Repository,
     /// A separate handle: a bad sector can be slow, and backup runs must not mistake that for a
     /// hung disk.
-    pub disk: Disk,
+    pub disk: DiskWatchdog,
     pub monitor: SharedMonitor,
     /// An optional limit below the default read rate.
     pub max_bytes_per_s: Option<u64>,
@@ -79,9 +79,15 @@ pub struct Scrubber {
 
 impl Scrubber {
     /// Returns the backups that are due for a scrub.
-    pub async fn due(&self, now: Timestamp) -> Result<Due, ScrubError> {
+    pub async fn due(&self, now: Timestamp) -> Result<ScrubPlan, ScrubError> {
         let repository = self.repository.clone();
-        let listing = move || Ok(due(&kept(&repository)?, &times(&repository), now));
+        let listing = move || {
+            Ok(plan_scrub(
+                &scrubbable_backups(&repository)?,
+                &read_scrub_times(&repository),
+                now,
+            ))
+        };
         self.disk
             .run("reading the backup directory", listing)
             .await?
@@ -89,26 +95,27 @@ impl Scrubber {
 
     /// Reads a backup at a limited rate and returns any corruption. An unreadable file counts as
     /// corruption, not as an error.
-    pub async fn read(&self, name: &str) -> Result<Option<Damage>, ScrubError> {
+    pub async fn read(&self, name: &str) -> Result<Option<BackupCorruption>, ScrubError> {
         let rate = self.max_bytes_per_s.unwrap_or(BYTES_PER_S).min(BYTES_PER_S);
-        let limited: SharedMonitor = Arc::new(Limited::new(self.monitor.clone(), Some(rate)));
+        let limited: SharedMonitor =
+            Arc::new(ThrottledMonitor::new(self.monitor.clone(), Some(rate)));
         let (dir, name) = (self.repository.root().join(name), name.to_string());
-        let reading = move |monitor: &SharedMonitor| match Backup::read(&dir, &name) {
-            Ok(backup) => damage_of(&backup, &**monitor),
+        let reading = move |monitor: &SharedMonitor| match StoredBackup::read(&dir, &name) {
+            Ok(backup) => find_corruption(&backup, &**monitor),
             // The backup was removed, or is already listed as unreadable.
             Err(_) => Err(ScrubError::Removed),
         };
         self.disk
-            .run_watched("scrubbing a backup", &limited, reading)
+            .run_with_progress("scrubbing a backup", &limited, reading)
             .await?
     }
 
     /// Repairs or marks a backup and records the scrub. No backup run may use the repository
     /// meanwhile.
-    pub async fn settle(
+    pub async fn repair_or_mark(
         &self,
         name: &str,
-        damage: Option<Damage>,
+        damage: Option<BackupCorruption>,
         now: Timestamp,
     ) -> Result<ScrubResult, ScrubError> {
         let (repository, name) = (self.repository.clone(), name.to_string());
@@ -117,11 +124,11 @@ impl Scrubber {
                 Some(damage) => repair(&repository, &name, damage, &**monitor)?,
                 None => unmark(&repository, &name)?,
             };
-            remember(&repository, name, now)?;
+            record_scrub_time(&repository, name, now)?;
             Ok(found)
         };
         self.disk
-            .run_watched("repairing a backup", &self.monitor, settling)
+            .run_with_progress("repairing a backup", &self.monitor, settling)
             .await?
     }
 
@@ -129,9 +136,9 @@ impl Scrubber {
     pub async fn postpone(&self, name: &str, now: Timestamp) -> Result<(), ScrubError> {
         let (repository, name) = (self.repository.clone(), name.to_string());
         // `self.disk` is still blocked on the bad sector.
-        Disk::default()
+        DiskWatchdog::default()
             .run("postponing a scrub", move || {
-                remember(&repository, name, now)
+                record_scrub_time(&repository, name, now)
             })
             .await?
     }
@@ -139,7 +146,7 @@ impl Scrubber {
 
 /// The corruption that a scrub found in a backup.
 #[derive(Debug, Clone)]
-pub struct Damage {
+pub struct BackupCorruption {
     /// Corrupt byte ranges of the snapshot.
     places: Vec<Range<u64>>,
     /// A problem with any other file.
@@ -147,12 +154,12 @@ pub struct Damage {
 }
 
 /// Lists the backups with block hashes, newest first, including those marked as corrupt.
-fn kept(repository: &Repository) -> Result<Vec<KeptBackup>, RepositoryError> {
+fn scrubbable_backups(repository: &Repository) -> Result<Vec<ScrubCandidate>, RepositoryError> {
     let entries = repository.entries()?.into_iter();
     let kept = entries.filter_map(|entry| {
-        let record = entry.record()?;
+        let record = entry.metadata()?;
         let has_hashes = record.sha256.contains_key(block_hashes::FILE);
-        has_hashes.then(|| KeptBackup {
+        has_hashes.then(|| ScrubCandidate {
             name: entry.name.clone(),
             finished_at: record.finished_at,
             is_damaged: record.damage.is_some(),
@@ -161,7 +168,7 @@ fn kept(repository: &Repository) -> Result<Vec<KeptBackup>, RepositoryError> {
     Ok(kept.collect())
 }
 
-fn times(repository: &Repository) -> BTreeMap<String, Timestamp> {
+fn read_scrub_times(repository: &Repository) -> BTreeMap<String, Timestamp> {
     let json = read_small(&repository.root().join(TIMES_FILE), MAX_TIMES_BYTES);
     let times = json
         .ok()
@@ -169,10 +176,17 @@ fn times(repository: &Repository) -> BTreeMap<String, Timestamp> {
     times.unwrap_or_default()
 }
 
-fn remember(repository: &Repository, name: String, now: Timestamp) -> Result<(), ScrubError> {
-    let mut times = times(repository);
+fn record_scrub_time(
+    repository: &Repository,
+    name: String,
+    now: Timestamp,
+) -> Result<(), ScrubError> {
+    let mut times = read_scrub_times(repository);
     times.insert(name, now);
-    let names: BTreeSet<_> = kept(repository)?.into_iter().map(|one| one.name).collect();
+    let names: BTreeSet<_> = scrubbable_backups(repository)?
+        .into_iter()
+        .map(|one| one.name)
+        .collect();
     times.retain(|name, _| names.contains(name));
     let path = repository.root().join(TIMES_FILE);
     let json = serde_json::to_vec(&times).map_err(io::Error::other);
@@ -181,9 +195,12 @@ fn remember(repository: &Repository, name: String, now: Timestamp) -> Result<(),
     Ok(())
 }
 
-fn damage_of(backup: &Backup, monitor: &dyn Monitor) -> Result<Option<Damage>, ScrubError> {
+fn find_corruption(
+    backup: &StoredBackup,
+    monitor: &dyn ProgressMonitor,
+) -> Result<Option<BackupCorruption>, ScrubError> {
     let other = |problem: String| {
-        Ok(Some(Damage {
+        Ok(Some(BackupCorruption {
             places: Vec::new(),
             other: Some(problem),
         }))
@@ -192,30 +209,31 @@ fn damage_of(backup: &Backup, monitor: &dyn Monitor) -> Result<Option<Damage>, S
         Ok(hashes) => hashes,
         Err(problem) => return other(problem.0),
     };
-    let file = match DeviceFile::open(&backup.snapshot()) {
+    let file = match UncachedFile::open(&backup.snapshot()) {
         Ok(file) => file,
         Err(error) => return other(error.to_string()),
     };
     let mut end = None;
-    let places = block_hashes::damaged(&file, &hashes, MAX_PLACES, &mut |bytes| {
-        if monitor.advance(bytes).is_break() {
-            end = Some(ScrubError::Stopped);
-        } else if is_removed(backup) {
-            // An open file keeps its space allocated, and a backup run may be waiting for that
-            // space.
-            end = Some(ScrubError::Removed);
-        }
-        match end {
-            Some(_) => ControlFlow::Break(()),
-            None => ControlFlow::Continue(()),
-        }
-    });
+    let places =
+        block_hashes::find_corrupt_blocks(&file, &hashes, MAX_CORRUPT_BLOCKS, &mut |bytes| {
+            if monitor.advance(bytes).is_break() {
+                end = Some(ScrubError::Stopped);
+            } else if is_removed(backup) {
+                // An open file keeps its space allocated, and a backup run may be waiting for that
+                // space.
+                end = Some(ScrubError::Removed);
+            }
+            match end {
+                Some(_) => ControlFlow::Break(()),
+                None => ControlFlow::Continue(()),
+            }
+        });
     if let Some(end) = end {
         return Err(end);
     }
-    let damage = Damage {
+    let damage = BackupCorruption {
         places: places.unwrap_or_default(),
-        other: unchanged_files(backup).err().map(|error| error.0),
+        other: verify_additional_files(backup).err().map(|error| error.0),
     };
     if is_removed(backup) {
         return Err(ScrubError::Removed);
@@ -223,7 +241,7 @@ fn damage_of(backup: &Backup, monitor: &dyn Monitor) -> Result<Option<Damage>, S
     Ok((!damage.places.is_empty() || damage.other.is_some()).then_some(damage))
 }
 
-fn is_removed(backup: &Backup) -> bool {
+fn is_removed(backup: &StoredBackup) -> bool {
     backup.snapshot().symlink_metadata().is_err()
 }
 
@@ -231,14 +249,14 @@ fn is_removed(backup: &Backup) -> bool {
 fn repair(
     repository: &Repository,
     name: &str,
-    damage: Damage,
-    monitor: &dyn Monitor,
+    damage: BackupCorruption,
+    monitor: &dyn ProgressMonitor,
 ) -> Result<ScrubResult, ScrubError> {
     let locked = repository.lock()?;
-    let Ok(backup) = Backup::read(&repository.root().join(name), name) else {
+    let Ok(backup) = StoredBackup::read(&repository.root().join(name), name) else {
         return Err(ScrubError::Removed);
     };
-    let deadline = Instant::now() + REPAIRS_WITHIN;
+    let deadline = Instant::now() + REPAIR_TIMEOUT;
     let mut is_stopped = false;
     let mut may_go_on = || {
         is_stopped |= monitor.advance(0).is_break();
@@ -248,23 +266,30 @@ fn repair(
     // Check again: the error may have been transient, or caused by a removal that was undone.
     let other = damage
         .other
-        .and_then(|_| unchanged_files(&backup).err().map(|error| error.0));
-    if let (Ok(hashes), Ok(file)) = (backup.block_hashes(), DeviceFile::open(&backup.snapshot()))
-        && let Ok(hashes) = Hashes::parse(&hashes)
+        .and_then(|_| verify_additional_files(&backup).err().map(|error| error.0));
+    if let (Ok(hashes), Ok(file)) = (
+        backup.block_hashes(),
+        UncachedFile::open(&backup.snapshot()),
+    ) && let Ok(hashes) = BlockHashes::parse(&hashes)
     {
-        places.retain(|place| !may_go_on() || !is_whole(&file, place, &hashes, &mut Vec::new()));
+        places.retain(|place| {
+            !may_go_on() || !is_block_intact(&file, place, &hashes, &mut Vec::new())
+        });
     }
     let blocks = places.len();
     if blocks == 0 && other.is_none() {
-        locked.set_damage(name, None)?;
+        locked.set_corruption(name, None)?;
         return Ok(ScrubResult::Whole);
     }
     let mut from = Vec::new();
-    if blocks < MAX_PLACES
+    if blocks < MAX_CORRUPT_BLOCKS
         && let Ok(hashes) = backup.block_hashes()
-        && let Ok(hashes) = Hashes::parse(&hashes)
+        && let Ok(hashes) = BlockHashes::parse(&hashes)
     {
-        for other in kept(repository)?.iter().filter(|other| other.name != name) {
+        for other in scrubbable_backups(repository)?
+            .iter()
+            .filter(|other| other.name != name)
+        {
             let before = places.len();
             if before > 0
                 && copy_blocks(
@@ -286,7 +311,7 @@ fn repair(
         return Err(ScrubError::Stopped);
     }
     if places.is_empty() && other.is_none() {
-        locked.set_damage(name, None)?;
+        locked.set_corruption(name, None)?;
         return Ok(ScrubResult::Repaired { blocks, from });
     }
     let mut problems: Vec<_> = other.into_iter().collect();
@@ -299,7 +324,7 @@ fn repair(
         ));
     }
     let problem = problems.join("; ");
-    locked.set_damage(name, Some(problem.clone()))?;
+    locked.set_corruption(name, Some(problem.clone()))?;
     Ok(ScrubResult::Damaged { problem })
 }
 
@@ -308,55 +333,55 @@ fn repair(
 fn copy_blocks(
     repository: &Repository,
     other: &str,
-    backup: &Backup,
-    hashes: &Hashes<'_>,
+    backup: &StoredBackup,
+    hashes: &BlockHashes<'_>,
     places: &mut Vec<Range<u64>>,
     may_go_on: &mut dyn FnMut() -> bool,
 ) -> Option<()> {
-    let other = Backup::read(&repository.root().join(other), other).ok()?;
+    let other = StoredBackup::read(&repository.root().join(other), other).ok()?;
     let of_other = other.block_hashes().ok()?;
-    let of_other = Hashes::parse(&of_other).ok()?;
-    let open = |backup: &Backup| DeviceFile::open(&backup.snapshot()).ok();
+    let of_other = BlockHashes::parse(&of_other).ok()?;
+    let open = |backup: &StoredBackup| UncachedFile::open(&backup.snapshot()).ok();
     let (source, written) = (open(&other)?, open(backup)?);
     let file = OpenOptions::new().write(true).open(backup.snapshot());
     let file = file.ok()?;
     places.retain(|place| {
         let index = place.start / BLOCK_BYTES as u64;
-        let wanted = hashes.of_block(index);
-        if !may_go_on() || wanted.is_none() || of_other.of_block(index) != wanted {
+        let wanted = hashes.block_hash(index);
+        if !may_go_on() || wanted.is_none() || of_other.block_hash(index) != wanted {
             return true;
         }
         let mut block = Vec::new();
-        let is_repaired = is_whole(&source, place, hashes, &mut block)
+        let is_repaired = is_block_intact(&source, place, hashes, &mut block)
             && durable_file::write_at(&file, &block, place.start).is_ok()
             && durable_file::sync(&file).is_ok()
-            && is_whole(&written, place, hashes, &mut block);
+            && is_block_intact(&written, place, hashes, &mut block);
         !is_repaired
     });
     Some(())
 }
 
 /// Reads a block from the disk into `block` and returns whether its hash matches.
-fn is_whole(
-    file: &DeviceFile,
+fn is_block_intact(
+    file: &UncachedFile,
     place: &Range<u64>,
-    hashes: &Hashes<'_>,
+    hashes: &BlockHashes<'_>,
     block: &mut Vec<u8>,
 ) -> bool {
     block.resize(
         usize::try_from(place.end - place.start).unwrap_or_default(),
         0,
     );
-    let wanted = hashes.of_block(place.start / BLOCK_BYTES as u64);
+    let wanted = hashes.block_hash(place.start / BLOCK_BYTES as u64);
     let read = file.read_exact_at(block, place.start);
     read.is_ok() && Some(*blake3::hash(block).as_bytes()) == wanted
 }
 
 /// Clears the corruption mark of a backup that was found intact.
 fn unmark(repository: &Repository, name: &str) -> Result<ScrubResult, ScrubError> {
-    let backup = Backup::read(&repository.root().join(name), name);
+    let backup = StoredBackup::read(&repository.root().join(name), name);
     if backup.is_ok_and(|backup| backup.record.damage.is_some()) {
-        repository.lock()?.set_damage(name, None)?;
+        repository.lock()?.set_corruption(name, None)?;
     }
     Ok(ScrubResult::Whole)
 }

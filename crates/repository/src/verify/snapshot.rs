@@ -4,28 +4,28 @@
 //! all pages, `content` reads all records, and `member` compares HashKV with a live member.
 
 use crate::directory::block_hashes;
-use crate::directory::names::RECORD_FILE;
-use crate::directory::{Backup, BackupFileError};
+use crate::directory::names::METADATA_FILE;
+use crate::directory::{BackupFileError, StoredBackup};
 use crate::verify::archives::open_snapshot;
-pub(crate) use crate::verify::checksums::name_in;
-use crate::verify::checksums::{TRAILER, check_blocks, check_trailer, damaged_blocks};
-use crate::verify::digest::Hashed;
+pub(crate) use crate::verify::checksums::parse_backup_name;
+use crate::verify::checksums::{TRAILER, check_blocks, check_trailer, describe_corrupt_blocks};
+use crate::verify::digest::HashingWriter;
 use crate::verify::hash_comparison;
-use crate::verify::hash_comparison::Comparison;
-pub use crate::verify::report::{Check, Details, Report};
-use crate::verify::snapshot_facts::snapshot_record;
-use disk::direct_read::DeviceFile;
-use disk::progress::{Monitor, side_by_side};
-use disk::regular_file::{LocalFile, OpenError};
+use crate::verify::hash_comparison::HashComparison;
+pub use crate::verify::report::{SnapshotDetails, VerifyCheck, VerifyReport};
+use crate::verify::snapshot_facts::snapshot_metadata;
+use disk::direct_read::UncachedFile;
+use disk::progress::{ProgressMonitor, run_concurrently};
+use disk::regular_file::{FileOpenError, RegularFile};
 use disk::scratch_file;
-use etcd_client::{Connection, MemberClient};
-use etcd_file::bolt::Bolt;
-use etcd_file::check::{Checked, Origin};
+use etcd_client::{ConnectionConfig, MemberClient};
+use etcd_file::bolt::BoltFile;
+use etcd_file::check::{CheckReport, FileOrigin};
 use etcd_file::finding::{Finding, Findings, Severity};
-use etcd_file::mvcc::Summary;
+use etcd_file::mvcc::ContentSummary;
 use etcd_file::snapshot_file::Trailer;
-use etcd_file::{Part, ReadAt};
-use policy::metadata::SnapshotRecord;
+use etcd_file::{FilePrefix, ReadAt};
+use policy::metadata::SnapshotMetadata;
 use rustix::fs::Advice;
 use std::io;
 use std::ops::ControlFlow;
@@ -34,7 +34,7 @@ use std::time::Instant;
 use text::escape::counted;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Level {
+pub enum VerifyLevel {
     /// The SHA-256 at the end of the file.
     Trailer,
     /// Also every page of the database.
@@ -44,9 +44,9 @@ pub enum Level {
 }
 
 #[derive(Debug, Clone)]
-pub struct Options {
+pub struct VerifyOptions {
     /// The highest level to check. It includes all lower levels.
-    pub level: Level,
+    pub level: VerifyLevel,
     /// Accept a file without a trailer, such as a member's own `db`.
     pub trailer_optional: bool,
 }
@@ -56,7 +56,7 @@ pub struct Options {
 #[non_exhaustive]
 pub enum VerifyError {
     #[error(transparent)]
-    Open(#[from] OpenError),
+    Open(#[from] FileOpenError),
     #[error("cannot list {path}: {source}")]
     List { path: PathBuf, source: io::Error },
     #[error(
@@ -73,27 +73,27 @@ pub enum VerifyError {
 }
 
 /// Verifies a backup directory or a file. Corruption is not an error; it is reported as a failed
-/// [`Check`].
+/// [`VerifyCheck`].
 pub fn verify(
     path: &Path,
-    options: &Options,
-    monitor: &dyn Monitor,
-) -> Result<Report, VerifyError> {
-    Ok(Verification::of(path, options, Age::Any, monitor)?.report())
+    options: &VerifyOptions,
+    monitor: &dyn ProgressMonitor,
+) -> Result<VerifyReport, VerifyError> {
+    Ok(Verification::run(path, options, FileAge::Any, monitor)?.report())
 }
 
 /// Verifies a backup directory that was just written and synced. As in a backup run, checksums are
 /// read from the disk, and pages and records from the page cache.
 pub(crate) fn verify_new(
     dir: &Path,
-    options: &Options,
-    monitor: &dyn Monitor,
-) -> Result<Report, VerifyError> {
-    Ok(Verification::of(dir, options, Age::New, monitor)?.report())
+    options: &VerifyOptions,
+    monitor: &dyn ProgressMonitor,
+) -> Result<VerifyReport, VerifyError> {
+    Ok(Verification::run(dir, options, FileAge::New, monitor)?.report())
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Age {
+enum FileAge {
     Any,
     /// The file is in the page cache. Evicting and rereading it would take longer than all checks.
     New,
@@ -102,11 +102,11 @@ enum Age {
 /// Verifies a backup directory or a file, and compares it with a live member.
 pub async fn verify_against_member(
     path: &Path,
-    options: &Options,
-    connection: &Connection,
-    monitor: &dyn Monitor,
-) -> Result<Report, VerifyError> {
-    let mut verification = Verification::of(path, options, Age::Any, monitor)?;
+    options: &VerifyOptions,
+    connection: &ConnectionConfig,
+    monitor: &dyn ProgressMonitor,
+) -> Result<VerifyReport, VerifyError> {
+    let mut verification = Verification::run(path, options, FileAge::Any, monitor)?;
     verification.compare_with(connection, monitor).await;
     Ok(verification.report())
 }
@@ -114,26 +114,26 @@ pub async fn verify_against_member(
 /// A file under verification and the results so far.
 struct Verification {
     path: PathBuf,
-    file: LocalFile,
+    file: RegularFile,
     data_bytes: u64,
     trailer_optional: bool,
-    checked: Option<Checked>,
-    checks: Vec<Check>,
+    checked: Option<CheckReport>,
+    checks: Vec<VerifyCheck>,
 }
 
 impl Verification {
-    fn of(
+    fn run(
         path: &Path,
-        options: &Options,
-        age: Age,
-        monitor: &dyn Monitor,
+        options: &VerifyOptions,
+        age: FileAge,
+        monitor: &dyn ProgressMonitor,
     ) -> Result<Self, VerifyError> {
         let given_dir = path.is_dir();
-        let path = snapshot_in(path)?;
+        let path = find_snapshot_file(path)?;
         let file = match open_snapshot(&path) {
-            Err(OpenError::Unusable { problem, .. }) => {
-                let check = Check::new(TRAILER, Some(false), problem, Instant::now());
-                let file = LocalFile::open(&path)?;
+            Err(FileOpenError::Unusable { problem, .. }) => {
+                let check = VerifyCheck::new(TRAILER, Some(false), problem, Instant::now());
+                let file = RegularFile::open(&path)?;
                 return Ok(Verification {
                     path,
                     data_bytes: file.size_bytes(),
@@ -147,21 +147,21 @@ impl Verification {
         };
         // The page cache can hide corruption on the disk.
         let forget = || rustix::fs::fadvise(&file, 0, None, Advice::DontNeed).unwrap_or(());
-        let on_disk = (age == Age::New).then(|| DeviceFile::open(&path));
+        let on_disk = (age == FileAge::New).then(|| UncachedFile::open(&path));
         let on_disk = on_disk.transpose()?;
         if given_dir && on_disk.is_none() {
             forget();
         }
-        let trailer = Trailer::of(file.size_bytes());
+        let trailer = Trailer::from_file_size(file.size_bytes());
         let (data_bytes, origin) = match trailer {
-            Trailer::Present { data_bytes } => (data_bytes, Origin::Snapshot),
-            _ => (file.size_bytes(), Origin::Database),
+            Trailer::Present { data_bytes } => (data_bytes, FileOrigin::Snapshot),
+            _ => (file.size_bytes(), FileOrigin::Database),
         };
         let dir = path.parent().filter(|_| given_dir);
         let check_bytes = |progress: &mut dyn FnMut(u64) -> ControlFlow<()>| {
             let on_disk = on_disk;
-            let are_whole = |hashes: &block_hashes::Hashes<'_>| match &on_disk {
-                Some(on_disk) => block_hashes::are_whole(on_disk, hashes, progress),
+            let are_whole = |hashes: &block_hashes::BlockHashes<'_>| match &on_disk {
+                Some(on_disk) => block_hashes::all_blocks_intact(on_disk, hashes, progress),
                 None => matches!(
                     block_hashes::first_difference(&file, hashes, progress),
                     Ok(None)
@@ -174,12 +174,12 @@ impl Verification {
             })
         };
         let mut of_database = Vec::new();
-        let (check, checked) = if options.level >= Level::Structure {
-            let data = Part::first(&file, data_bytes);
-            let checking = |monitor: &dyn Monitor| {
+        let (check, checked) = if options.level >= VerifyLevel::Structure {
+            let data = FilePrefix::new(&file, data_bytes);
+            let checking = |monitor: &dyn ProgressMonitor| {
                 check_database(&data, origin, options, monitor, &mut of_database)
             };
-            side_by_side(monitor, check_bytes, checking)
+            run_concurrently(monitor, check_bytes, checking)
         } else {
             monitor.step(TRAILER, data_bytes);
             (check_bytes(&mut |bytes| monitor.advance(bytes)), None)
@@ -189,7 +189,7 @@ impl Verification {
         if let Some(dir) = dir {
             if let Some(check) = checks.first_mut().filter(|check| check.ok == Some(false)) {
                 forget();
-                check.errors.extend(damaged_blocks(&file, dir));
+                check.errors.extend(describe_corrupt_blocks(&file, dir));
             }
             let (check, found) = check_files(dir, &path);
             checks.extend(check);
@@ -202,9 +202,9 @@ impl Verification {
         if let (Some(backup), Some(summary)) = (&backup, summary)
             && let Some(check) = checks.iter_mut().find(|check| check.name == FILES)
         {
-            compare_with_record(
+            compare_with_metadata(
                 &backup.record.snapshot,
-                &snapshot_record(summary, data_bytes, file.size_bytes()),
+                &snapshot_metadata(summary, data_bytes, file.size_bytes()),
                 check,
             );
         }
@@ -218,34 +218,34 @@ impl Verification {
         })
     }
 
-    fn summary(&self) -> Option<&Summary> {
+    fn summary(&self) -> Option<&ContentSummary> {
         self.checked.as_ref()?.summary.as_ref()
     }
 
-    async fn compare_with(&mut self, connection: &Connection, monitor: &dyn Monitor) {
+    async fn compare_with(&mut self, connection: &ConnectionConfig, monitor: &dyn ProgressMonitor) {
         let start = Instant::now();
         let check = match self.summary() {
-            None => Check::new(
+            None => VerifyCheck::new(
                 MEMBER,
                 None,
                 "skipped because the database pages are corrupt",
                 start,
             ),
             Some(summary) => {
-                let data = Part::first(&self.file, self.data_bytes);
+                let data = FilePrefix::new(&self.file, self.data_bytes);
                 check_member(&data, summary, connection, monitor, start).await
             }
         };
         self.checks.push(check);
     }
 
-    fn report(mut self) -> Report {
+    fn report(mut self) -> VerifyReport {
         // A member commits several times a second, so the mtime alone may miss the last commit.
-        let data = Part::first(&self.file, self.data_bytes);
-        let meta = Bolt::open(&data).ok().map(|bolt| *bolt.meta());
+        let data = FilePrefix::new(&self.file, self.data_bytes);
+        let meta = BoltFile::open(&data).ok().map(|bolt| *bolt.meta());
         let checked = self.checked.as_ref();
         let committed = checked.is_some_and(|checked| checked.meta != meta);
-        if self.file.changed() || committed {
+        if self.file.was_modified() || committed {
             for check in &mut self.checks {
                 check.ok = Some(false);
             }
@@ -263,7 +263,7 @@ impl Verification {
             None => check.name == TRAILER && self.trailer_optional,
         });
         let summary = self.summary();
-        Report {
+        VerifyReport {
             ok,
             hash: summary.map(|summary| format!("{:08x}", summary.status_hash)),
             revision: summary.map(|summary| summary.revision),
@@ -281,8 +281,8 @@ const STRUCTURE: &str = "structure";
 const CONTENT: &str = "content";
 const MEMBER: &str = "member";
 
-fn details(summary: &Summary) -> Details {
-    Details {
+fn details(summary: &ContentSummary) -> SnapshotDetails {
+    SnapshotDetails {
         current_revision: summary.current_revision,
         compact_revision: summary.compact_revision,
         records: summary.records,
@@ -294,8 +294,8 @@ fn details(summary: &Summary) -> Details {
 }
 
 /// Returns the snapshot in a backup directory, or `path` itself if it is not a directory.
-pub fn snapshot_in(path: &Path) -> Result<PathBuf, VerifyError> {
-    const NAMED: usize = 5;
+pub fn find_snapshot_file(path: &Path) -> Result<PathBuf, VerifyError> {
+    const MAX_LISTED: usize = 5;
     if !path.is_dir() {
         return Ok(path.into());
     }
@@ -312,7 +312,7 @@ pub fn snapshot_in(path: &Path) -> Result<PathBuf, VerifyError> {
         {
             names.push(name.to_owned());
         }
-        if names.len() > NAMED {
+        if names.len() > MAX_LISTED {
             break;
         }
     }
@@ -329,37 +329,42 @@ pub fn snapshot_in(path: &Path) -> Result<PathBuf, VerifyError> {
 
 /// Checks a backup's other files against the SHA-256 digests in its metadata. Directories written
 /// by other tools get no such check.
-fn check_files(dir: &Path, snapshot: &Path) -> (Option<Check>, Option<Backup>) {
+fn check_files(dir: &Path, snapshot: &Path) -> (Option<VerifyCheck>, Option<StoredBackup>) {
     let start = Instant::now();
-    if !dir.join(RECORD_FILE).exists() {
+    if !dir.join(METADATA_FILE).exists() {
         // Only etcd-lifeboat writes block hashes.
         let has_hashes = dir.join(block_hashes::FILE).exists();
         let detail = format!(
-            "{RECORD_FILE} is missing, so files other than the snapshot cannot be verified"
+            "{METADATA_FILE} is missing, so files other than the snapshot cannot be verified"
         );
         return (
-            has_hashes.then(|| Check::new(FILES, None, detail, start)),
+            has_hashes.then(|| VerifyCheck::new(FILES, None, detail, start)),
             None,
         );
     }
-    let failed = |detail: String| (Some(Check::new(FILES, Some(false), detail, start)), None);
-    let backup = match Backup::read(dir, &name_in(snapshot)) {
+    let failed = |detail: String| {
+        (
+            Some(VerifyCheck::new(FILES, Some(false), detail, start)),
+            None,
+        )
+    };
+    let backup = match StoredBackup::read(dir, &parse_backup_name(snapshot)) {
         Ok(backup) => backup,
         Err(problem) => return failed(problem.0),
     };
-    let unchanged = match unchanged_files(&backup) {
+    let unchanged = match verify_additional_files(&backup) {
         Ok(unchanged) => unchanged,
         Err(problem) => return failed(problem.0),
     };
     let detail = format!("{} intact", counted(unchanged, "additional file"));
-    let mut check = Check::new(FILES, Some(true), detail, start);
+    let mut check = VerifyCheck::new(FILES, Some(true), detail, start);
     check.warnings = backup.record.omissions().map(String::from).collect();
     (Some(check), Some(backup))
 }
 
 /// Checks all files of a backup except the snapshot, which has its own checks, against the digests
 /// in the metadata. Returns their number, or describes the first bad file.
-pub fn unchanged_files(backup: &Backup) -> Result<usize, BackupFileError> {
+pub fn verify_additional_files(backup: &StoredBackup) -> Result<usize, BackupFileError> {
     let mut unchanged = 0;
     let snapshot = backup.snapshot();
     for (name, expected) in &backup.record.sha256 {
@@ -367,9 +372,9 @@ pub fn unchanged_files(backup: &Backup) -> Result<usize, BackupFileError> {
         if path == snapshot {
             continue;
         }
-        let opened = LocalFile::open(&path).map_err(io::Error::other);
+        let opened = RegularFile::open(&path).map_err(io::Error::other);
         let found = opened.and_then(|mut file| {
-            let mut hashed = Hashed::new(io::sink());
+            let mut hashed = HashingWriter::new(io::sink());
             io::copy(&mut file, &mut hashed)?;
             Ok(hashed.hex())
         });
@@ -387,7 +392,11 @@ pub fn unchanged_files(backup: &Backup) -> Result<usize, BackupFileError> {
 }
 
 /// Fails `check` if the metadata disagrees with the snapshot's content.
-fn compare_with_record(recorded: &SnapshotRecord, found: &SnapshotRecord, check: &mut Check) {
+fn compare_with_metadata(
+    recorded: &SnapshotMetadata,
+    found: &SnapshotMetadata,
+    check: &mut VerifyCheck,
+) {
     let text = |id: Option<u64>| id.map_or("none".to_string(), |id| id.to_string());
     for (name, recorded, found) in [
         ("hash", recorded.hash.clone(), found.hash.clone()),
@@ -425,7 +434,7 @@ fn compare_with_record(recorded: &SnapshotRecord, found: &SnapshotRecord, check:
         if recorded != found {
             check.ok = Some(false);
             check.errors.push(format!(
-                "{name} mismatch: {recorded} in {RECORD_FILE}, {found} in the snapshot"
+                "{name} mismatch: {recorded} in {METADATA_FILE}, {found} in the snapshot"
             ));
         }
     }
@@ -435,14 +444,14 @@ const NO_KEYS: &str = "the snapshot contains no keys. Data written through the l
     is not included in snapshots";
 
 fn check_database(
-    data: &Part<'_>,
-    origin: Origin,
-    options: &Options,
-    monitor: &dyn Monitor,
-    checks: &mut Vec<Check>,
-) -> Option<Checked> {
+    data: &FilePrefix<'_>,
+    origin: FileOrigin,
+    options: &VerifyOptions,
+    monitor: &dyn ProgressMonitor,
+    checks: &mut Vec<VerifyCheck>,
+) -> Option<CheckReport> {
     let start = Instant::now();
-    let wants_content = options.level >= Level::Content;
+    let wants_content = options.level >= VerifyLevel::Content;
     let total_bytes = etcd_file::ReadAt::size_bytes(data).unwrap_or_default();
     monitor.step(STRUCTURE, total_bytes);
     let checked = match etcd_file::check::check(data, origin, &scratch_file::create, &mut |bytes| {
@@ -450,9 +459,9 @@ fn check_database(
     }) {
         Ok(checked) => checked,
         Err(failure) => {
-            checks.push(Check::failed(STRUCTURE, &failure, start));
+            checks.push(VerifyCheck::failed(STRUCTURE, &failure, start));
             if wants_content {
-                checks.push(Check::failed(CONTENT, &failure, Instant::now()));
+                checks.push(VerifyCheck::failed(CONTENT, &failure, Instant::now()));
             }
             return None;
         }
@@ -468,11 +477,16 @@ fn check_database(
             None => String::new(),
         }
     );
-    checks.push(judged(STRUCTURE, &[&checked.structure], sound, start));
+    checks.push(check_from_findings(
+        STRUCTURE,
+        &[&checked.structure],
+        sound,
+        start,
+    ));
     if wants_content {
         let start = Instant::now();
         checks.push(match &checked.summary {
-            None => Check::new(
+            None => VerifyCheck::new(
                 CONTENT,
                 None,
                 "skipped because the database pages are corrupt",
@@ -485,8 +499,12 @@ fn check_database(
                     summary.revision,
                     counted(summary.live_keys, "key")
                 );
-                let mut check =
-                    judged(CONTENT, &[&checked.content, &checked.missing], sound, start);
+                let mut check = check_from_findings(
+                    CONTENT,
+                    &[&checked.content, &checked.missing],
+                    sound,
+                    start,
+                );
                 if summary.live_keys == 0 {
                     check.warnings.push(NO_KEYS.into());
                 }
@@ -497,16 +515,23 @@ fn check_database(
     Some(checked)
 }
 
-fn judged(name: &'static str, findings: &[&Findings], sound: String, since: Instant) -> Check {
+fn check_from_findings(
+    name: &'static str,
+    findings: &[&Findings],
+    sound: String,
+    since: Instant,
+) -> VerifyCheck {
     let errors: u64 = findings.iter().map(|findings| findings.errors()).sum();
     let mut check = if errors == 0 {
-        Check::new(name, Some(true), sound, since)
+        VerifyCheck::new(name, Some(true), sound, since)
     } else {
         let detail = format!("{errors} error{}", if errors == 1 { "" } else { "s" });
-        Check::new(name, Some(false), detail, since)
+        VerifyCheck::new(name, Some(false), detail, since)
     };
     let texts = |severity| {
-        let all = findings.iter().flat_map(|findings| findings.of(severity));
+        let all = findings
+            .iter()
+            .flat_map(|findings| findings.with_severity(severity));
         all.map(Finding::to_string).collect::<Vec<_>>()
     };
     check.errors = texts(Severity::Error);
@@ -515,22 +540,22 @@ fn judged(name: &'static str, findings: &[&Findings], sound: String, since: Inst
 }
 
 async fn check_member(
-    data: &Part<'_>,
-    summary: &Summary,
-    connection: &Connection,
-    monitor: &dyn Monitor,
+    data: &FilePrefix<'_>,
+    summary: &ContentSummary,
+    connection: &ConnectionConfig,
+    monitor: &dyn ProgressMonitor,
     start: Instant,
-) -> Check {
+) -> VerifyCheck {
     let asked = async {
         let member = MemberClient::connect(connection)
             .await
             .map_err(|error| hash_comparison::NotComparable(error.to_string()))?;
-        hash_comparison::ask(&member, summary).await
+        hash_comparison::fetch_member_hash(&member, summary).await
     };
     let theirs = match asked.await {
         Ok(theirs) => theirs,
         Err(reason) => {
-            return Check::new(MEMBER, None, format!("cannot compare: {reason}"), start);
+            return VerifyCheck::new(MEMBER, None, format!("cannot compare: {reason}"), start);
         }
     };
     let total_bytes = etcd_file::ReadAt::size_bytes(data).unwrap_or_default();
@@ -546,19 +571,19 @@ async fn check_member(
         summary.current_revision, theirs.member_id
     );
     match compared {
-        Comparison::Equal(ours) => Check::new(
+        HashComparison::Equal(ours) => VerifyCheck::new(
             MEMBER,
             Some(true),
             format!("HashKV {ours:08x} matches {at}"),
             start,
         ),
-        Comparison::Differs(ours) => {
+        HashComparison::Differs(ours) => {
             let detail = format!(
                 "HashKV mismatch: found {ours:08x}, expected {:08x} {at}",
                 theirs.hash
             );
-            Check::new(MEMBER, Some(false), detail, start)
+            VerifyCheck::new(MEMBER, Some(false), detail, start)
         }
-        Comparison::Impossible(problem) => Check::new(MEMBER, None, problem, start),
+        HashComparison::Impossible(problem) => VerifyCheck::new(MEMBER, None, problem, start),
     }
 }

@@ -1,10 +1,14 @@
 //! Summarizes a snapshot's content for the backup metadata.
 
-use etcd_file::mvcc::Summary;
-use policy::metadata::SnapshotRecord;
+use etcd_file::mvcc::ContentSummary;
+use policy::metadata::SnapshotMetadata;
 
-pub fn snapshot_record(summary: &Summary, data_bytes: u64, file_bytes: u64) -> SnapshotRecord {
-    let mut record = SnapshotRecord {
+pub fn snapshot_metadata(
+    summary: &ContentSummary,
+    data_bytes: u64,
+    file_bytes: u64,
+) -> SnapshotMetadata {
+    let mut record = SnapshotMetadata {
         revision: summary.revision,
         compact_revision: summary.compact_revision,
         consistent_index: summary.consistent_index,

@@ -6,8 +6,8 @@ use flate2::bufread::DeflateDecoder;
 use std::io::{self, BufRead, Read};
 
 /// The signature of a local file header.
-pub(crate) const FILE: &[u8; 4] = b"PK\x03\x04";
-const SIZES: &[u8; 4] = b"PK\x07\x08";
+pub(crate) const LOCAL_HEADER_SIGNATURE: &[u8; 4] = b"PK\x03\x04";
+const DATA_DESCRIPTOR_SIGNATURE: &[u8; 4] = b"PK\x07\x08";
 
 const ENCRYPTED: u16 = 1;
 /// The sizes are in a data descriptor after the content.
@@ -21,7 +21,7 @@ pub(crate) fn read_files(
     take: &mut dyn FnMut(&mut dyn Read) -> io::Result<()>,
 ) -> io::Result<()> {
     let mut next = bytes::<4>(source)?;
-    while next == *FILE {
+    while next == *LOCAL_HEADER_SIGNATURE {
         let header = bytes::<26>(source)?;
         let at = |start: usize| {
             let two = header.get(start..start + 2).unwrap_or_default();
@@ -32,7 +32,7 @@ pub(crate) fn read_files(
         skip(source, at(22) + at(24))?;
         let is_known = flags & SIZES_FOLLOW == 0 && packed_bytes < u64::from(u32::MAX);
         match method {
-            _ if flags & ENCRYPTED != 0 => return Err(not_read("is encrypted")),
+            _ if flags & ENCRYPTED != 0 => return Err(unsupported_entry("is encrypted")),
             DEFLATED => {
                 let mut file = DeflateDecoder::new(&mut *source);
                 take(&mut file)?;
@@ -41,11 +41,11 @@ pub(crate) fn read_files(
                 let mut file = (&mut *source).take(packed_bytes);
                 take(&mut file)?;
             }
-            _ => return Err(not_read("uses an unsupported compression format")),
+            _ => return Err(unsupported_entry("uses an unsupported compression format")),
         }
         next = bytes(source)?;
         if flags & SIZES_FOLLOW != 0 {
-            if next == *SIZES {
+            if next == *DATA_DESCRIPTOR_SIGNATURE {
                 bytes::<4>(source)?;
             }
             bytes::<8>(source)?;
@@ -60,7 +60,7 @@ pub(crate) fn read_files(
     Ok(())
 }
 
-fn not_read(problem: &str) -> io::Error {
+fn unsupported_entry(problem: &str) -> io::Error {
     io::Error::other(format!(
         "a file in the zip archive {problem}; extract the archive first with `unzip`"
     ))

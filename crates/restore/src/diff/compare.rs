@@ -1,39 +1,39 @@
 //! Compares the keys of two sources to show what a restore would change.
 
 use crate::data_dir_lock::{DB_FILE, SNAP_DIR, is_locked};
-use crate::database_facts::read_facts;
+use crate::database_facts::read_database_info;
 use crate::error::RestoreError;
-use crate::source::Source;
-use crate::wal_files::{LogFiles, LogSummary, WAL_DIR};
-use disk::progress::Monitor;
-use disk::regular_file::LocalFile;
+use crate::source::RestoreSource;
+use crate::wal_files::{WAL_DIR, WalSegmentFiles, WalSummary};
+use disk::progress::ProgressMonitor;
+use disk::regular_file::RegularFile;
 use disk::scratch_file;
 use etcd_file::ReadAt;
-use etcd_file::bolt::{Bolt, Rewrite};
+use etcd_file::bolt::{BoltFile, BoltRewrite};
 use etcd_file::keyspace::{
-    Change, ChangeType, Fingerprints, KeyState, KeyspaceError, LiveKeys, Replayed, SortedKeys,
-    compare, read, replay,
+    KeyDifference, KeyDifferenceKind, KeyState, KeyspaceError, LiveKeys, ReplayOutcome, SortedKeys,
+    ValueFingerprinter, compare, read, replay,
 };
-use kubernetes_objects::{Object, label_of, object_of};
+use kubernetes_objects::{ObjectIdentity, kind_label, parse_object_key};
 use serde::Serialize;
 use std::path::{Path, PathBuf};
 use text::hex::hex;
 
 /// One of the two sources in a comparison.
 #[derive(Debug, Clone, Serialize)]
-pub struct Side {
+pub struct DiffSide {
     /// The file, or the data directory.
     pub path: PathBuf,
     /// The revision of its last change.
     pub revision: i64,
     /// `None` if the source has no WAL.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub log: Option<LogPart>,
+    pub log: Option<WalReplaySummary>,
 }
 
 /// The WAL entries that were replayed on top of a data directory's database.
 #[derive(Debug, Clone, Serialize)]
-pub struct LogPart {
+pub struct WalReplaySummary {
     /// Number of entries that were applied.
     pub entries: u64,
     /// How many of them, at the end, are not known to be committed.
@@ -46,7 +46,7 @@ pub struct LogPart {
 /// A key that a restore changes. Scripts depend on its JSON.
 #[derive(Debug, Clone, Serialize)]
 pub struct ChangedKey {
-    pub change: ChangeType,
+    pub change: KeyDifferenceKind,
     /// The key, converted lossily to UTF-8.
     pub key: String,
     /// The bytes of the key, if it is not UTF-8.
@@ -54,7 +54,7 @@ pub struct ChangedKey {
     pub key_hex: Option<String>,
     /// The Kubernetes object stored at the key, if any.
     #[serde(flatten)]
-    pub object: Option<Object>,
+    pub object: Option<ObjectIdentity>,
     /// The state before the restore.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub from: Option<KeyRecord>,
@@ -71,16 +71,23 @@ pub struct KeyRecord {
 }
 
 impl ChangedKey {
-    fn of(change: &Change, fingerprints: &Fingerprints) -> Self {
+    fn from_change(change: &KeyDifference, fingerprints: &ValueFingerprinter) -> Self {
         let record = |state: &KeyState| KeyRecord {
             mod_revision: state.mod_revision.main,
             value_bytes: state.value_bytes,
         };
         let (change, state, from, to) = match change {
-            Change::Vanishes(state) => (ChangeType::Vanishes, state, Some(record(state)), None),
-            Change::Returns(state) => (ChangeType::Returns, state, None, Some(record(state))),
-            Change::Differs { from, to } => (
-                ChangeType::Differs,
+            KeyDifference::Vanishes(state) => (
+                KeyDifferenceKind::Vanishes,
+                state,
+                Some(record(state)),
+                None,
+            ),
+            KeyDifference::Returns(state) => {
+                (KeyDifferenceKind::Returns, state, None, Some(record(state)))
+            }
+            KeyDifference::Differs { from, to } => (
+                KeyDifferenceKind::Differs,
                 to,
                 Some(record(from)),
                 Some(record(to)),
@@ -93,7 +100,7 @@ impl ChangedKey {
             key_hex: std::str::from_utf8(&state.key)
                 .is_err()
                 .then(|| hex(&state.key)),
-            object: label.and_then(|kind| object_of(&state.key, kind)),
+            object: label.and_then(|kind| parse_object_key(&state.key, kind)),
             from,
             to,
         }
@@ -101,25 +108,25 @@ impl ChangedKey {
 }
 
 /// The keys of two sources, loaded for comparison.
-pub struct Difference {
+pub struct KeyspaceDiff {
     /// The source before the restore.
-    pub from: Side,
+    pub from: DiffSide,
     /// The source after the restore.
-    pub to: Side,
-    keys: [(SortedKeys, Replayed); 2],
-    fingerprints: Fingerprints,
+    pub to: DiffSide,
+    keys: [(SortedKeys, ReplayOutcome); 2],
+    fingerprints: ValueFingerprinter,
 }
 
-impl Difference {
+impl KeyspaceDiff {
     /// Reads the keys of both sources. Each is a backup, a snapshot, a database, or the data
     /// directory of a stopped member. `wal_dir` locates a WAL outside the data directory.
     pub fn read(
         from: &Path,
         to: &Path,
         wal_dir: Option<&Path>,
-        monitor: &dyn Monitor,
+        monitor: &dyn ProgressMonitor,
     ) -> Result<Self, RestoreError> {
-        let mut fingerprints = Fingerprints::new(label_of);
+        let mut fingerprints = ValueFingerprinter::new(kind_label);
         if wal_dir.is_some() && ![from, to].iter().any(|path| path.join(DB_FILE).exists()) {
             return Err(RestoreError::Unreadable {
                 path: from.into(),
@@ -131,7 +138,7 @@ impl Difference {
         // `wal_dir` applies only to the first data directory.
         let wal_dir = wal_dir.filter(|_| one.0.log.is_none());
         let other = read_side(to, wal_dir, "new keys", &mut fingerprints, monitor)?;
-        Ok(Difference {
+        Ok(KeyspaceDiff {
             from: one.0,
             to: other.0,
             keys: [one.1, other.1],
@@ -140,30 +147,30 @@ impl Difference {
     }
 
     /// Calls `on_change` for each changed key, in key order. Returns the number of unchanged keys.
-    pub fn each(
+    pub fn for_each_change(
         &self,
         on_change: &mut dyn FnMut(ChangedKey),
-        monitor: &dyn Monitor,
+        monitor: &dyn ProgressMonitor,
     ) -> Result<u64, RestoreError> {
         let [one, other] = &self.keys;
-        let mut from = LiveKeys::of(&one.0, &one.1);
-        let mut to = LiveKeys::of(&other.0, &other.1);
+        let mut from = LiveKeys::new(&one.0, &one.1);
+        let mut to = LiveKeys::new(&other.0, &other.1);
         monitor.step("compare", 0);
-        let mut show = |change| on_change(ChangedKey::of(&change, &self.fingerprints));
+        let mut show = |change| on_change(ChangedKey::from_change(&change, &self.fingerprints));
         compare(&mut from, &mut to, &mut show, &mut |_| monitor.advance(0))
-            .map_err(|failure| failed(&self.from.path, failure.into()))
+            .map_err(|failure| keyspace_error(&self.from.path, failure.into()))
     }
 }
 
-type Keys = (SortedKeys, Replayed);
+type Keys = (SortedKeys, ReplayOutcome);
 
 fn read_side(
     path: &Path,
     wal_dir: Option<&Path>,
     step: &'static str,
-    fingerprints: &mut Fingerprints,
-    monitor: &dyn Monitor,
-) -> Result<(Side, Keys), RestoreError> {
+    fingerprints: &mut ValueFingerprinter,
+    monitor: &dyn ProgressMonitor,
+) -> Result<(DiffSide, Keys), RestoreError> {
     let db = path.join(DB_FILE);
     if db.symlink_metadata().is_err() {
         if let (true, Some(above)) = (path.join("snap/db").exists(), path.parent()) {
@@ -175,26 +182,26 @@ fn read_side(
                 ),
             });
         }
-        let source = Source::open(path)?;
+        let source = RestoreSource::open(path)?;
         let keys = read_keys(&source.data(), &source.path, step, fingerprints, monitor)?;
-        let facts = read_facts(&source.data(), &source.path)?;
-        let side = Side {
+        let facts = read_database_info(&source.data(), &source.path)?;
+        let side = DiffSide {
             path: source.path,
             revision: facts.current_revision,
             log: None,
         };
-        return Ok((side, (keys, Replayed::default())));
+        return Ok((side, (keys, ReplayOutcome::default())));
     }
     if is_locked(path) {
         return Err(RestoreError::EtcdRuns { path: path.into() });
     }
     let wal_dir = wal_dir.map_or_else(|| path.join(WAL_DIR), Path::to_path_buf);
-    let log = LogFiles::open(&wal_dir)?;
+    let log = WalSegmentFiles::open(&wal_dir)?;
     let summary = log.summary();
-    let summary = summary.map_err(|error| without_log(path, &db, error.to_string()))?;
-    let db = database_of(path, db, &summary)?;
-    let file = LocalFile::open(&db)?;
-    belongs_to(&summary, &file, &db, path)?;
+    let summary = summary.map_err(|error| unusable_wal_error(path, &db, error.to_string()))?;
+    let db = effective_database(path, db, &summary)?;
+    let file = RegularFile::open(&db)?;
+    check_wal_matches_database(&summary, &file, &db, path)?;
     let keys = read_keys(&file, &db, step, fingerprints, monitor)?;
     let replayed = replay(
         &file,
@@ -203,15 +210,15 @@ fn read_side(
         fingerprints,
         &scratch_file::create,
     )
-    .map_err(|error| match failed(path, error) {
-        RestoreError::Unreadable { problem, .. } => without_log(path, &db, problem),
+    .map_err(|error| match keyspace_error(path, error) {
+        RestoreError::Unreadable { problem, .. } => unusable_wal_error(path, &db, problem),
         error => error,
     })?;
     let stopped = replayed.stopped.as_ref();
-    let side = Side {
+    let side = DiffSide {
         path: path.into(),
         revision: replayed.revision,
-        log: Some(LogPart {
+        log: Some(WalReplaySummary {
             entries: replayed.entries,
             maybe_uncommitted_entries: replayed.maybe_uncommitted,
             left_out_entries: stopped.map_or(0, |stopped| stopped.entries),
@@ -223,14 +230,18 @@ fn read_side(
 
 /// Returns the database that the member would start from. After a crash, that can be one received
 /// from the leader but not yet moved into place (etcd-io/etcd: `server/storage/backend.go`).
-fn database_of(data_dir: &Path, db: PathBuf, log: &LogSummary) -> Result<PathBuf, RestoreError> {
-    let reflected = read_facts(&LocalFile::open(&db)?, &db)?.consistent_index;
+fn effective_database(
+    data_dir: &Path,
+    db: PathBuf,
+    log: &WalSummary,
+) -> Result<PathBuf, RestoreError> {
+    let reflected = read_database_info(&RegularFile::open(&db)?, &db)?.consistent_index;
     match log.snapshot {
         Some(index) if index > reflected.unwrap_or_default() => {
             let received = data_dir.join(format!("{SNAP_DIR}/{index:016x}.snap.db"));
             match received.symlink_metadata() {
                 Ok(_) => Ok(received),
-                Err(_) => Err(without_log(
+                Err(_) => Err(unusable_wal_error(
                     data_dir,
                     &db,
                     format!(
@@ -246,15 +257,15 @@ fn database_of(data_dir: &Path, db: PathBuf, log: &LogSummary) -> Result<PathBuf
 }
 
 /// Checks that the WAL's member is a current or removed member in the database, if it lists any.
-fn belongs_to(
-    log: &LogSummary,
-    file: &LocalFile,
+fn check_wal_matches_database(
+    log: &WalSummary,
+    file: &RegularFile,
     db: &Path,
     data_dir: &Path,
 ) -> Result<(), RestoreError> {
-    let damaged = |error: &dyn ToString| RestoreError::damaged(db, error.to_string());
-    let bolt = Bolt::open(file).map_err(|error| damaged(&error))?;
-    let rewrite = Rewrite::of(&bolt).map_err(|error| damaged(&error))?;
+    let damaged = |error: &dyn ToString| RestoreError::corrupt(db, error.to_string());
+    let bolt = BoltFile::open(file).map_err(|error| damaged(&error))?;
+    let rewrite = BoltRewrite::new(&bolt).map_err(|error| damaged(&error))?;
     let mut members = rewrite.read(b"members").map_err(|error| damaged(&error))?;
     let removed = rewrite.read(b"members_removed");
     members.extend(removed.map_err(|error| damaged(&error))?);
@@ -264,7 +275,7 @@ fn belongs_to(
     if members.contains_key(format!("{id:x}").as_bytes()) {
         Ok(())
     } else {
-        Err(without_log(
+        Err(unusable_wal_error(
             data_dir,
             db,
             format!(
@@ -276,7 +287,7 @@ fn belongs_to(
     }
 }
 
-fn without_log(path: &Path, db: &Path, problem: String) -> RestoreError {
+fn unusable_wal_error(path: &Path, db: &Path, problem: String) -> RestoreError {
     RestoreError::Unreadable {
         path: path.into(),
         problem: format!(
@@ -290,19 +301,19 @@ fn read_keys(
     data: &dyn ReadAt,
     path: &Path,
     step: &'static str,
-    fingerprints: &mut Fingerprints,
-    monitor: &dyn Monitor,
+    fingerprints: &mut ValueFingerprinter,
+    monitor: &dyn ProgressMonitor,
 ) -> Result<SortedKeys, RestoreError> {
     let bytes = data.size_bytes().map_err(RestoreError::io("read", path))?;
     monitor.step(step, bytes);
     let mut progress = |bytes| monitor.advance(bytes);
     read(data, fingerprints, &scratch_file::create, &mut progress)
-        .map_err(|error| failed(path, error))
+        .map_err(|error| keyspace_error(path, error))
 }
 
-fn failed(path: &Path, error: KeyspaceError) -> RestoreError {
+fn keyspace_error(path: &Path, error: KeyspaceError) -> RestoreError {
     match error.failure() {
-        Ok(failure) => RestoreError::failed(path, failure),
+        Ok(failure) => RestoreError::from_failure(path, failure),
         Err(error) => RestoreError::Unreadable {
             path: path.into(),
             problem: error.to_string(),

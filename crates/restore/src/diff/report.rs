@@ -1,9 +1,9 @@
 //! Summarizes a keyspace diff for display, or writes it as JSON.
 
-use crate::diff::compare::{ChangedKey, Difference, Side};
+use crate::diff::compare::{ChangedKey, DiffSide, KeyspaceDiff};
 use crate::error::RestoreError;
-use disk::progress::Monitor;
-use etcd_file::keyspace::ChangeType;
+use disk::progress::ProgressMonitor;
+use etcd_file::keyspace::KeyDifferenceKind;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -18,7 +18,7 @@ const COUNTED_ONLY: [&str; 2] = ["Event", "Lease"];
 
 /// The number of keys for each type of change.
 #[derive(Debug, Default, Clone, Copy, Serialize)]
-pub struct Totals {
+pub struct DiffTotals {
     /// Keys that exist only before the restore.
     pub vanish: u64,
     /// Keys that exist only after the restore.
@@ -26,12 +26,12 @@ pub struct Totals {
     pub differ: u64,
 }
 
-impl Totals {
-    fn count(&mut self, change: ChangeType) {
+impl DiffTotals {
+    fn count(&mut self, change: KeyDifferenceKind) {
         match change {
-            ChangeType::Vanishes => self.vanish += 1,
-            ChangeType::Returns => self.r#return += 1,
-            ChangeType::Differs => self.differ += 1,
+            KeyDifferenceKind::Vanishes => self.vanish += 1,
+            KeyDifferenceKind::Returns => self.r#return += 1,
+            KeyDifferenceKind::Differs => self.differ += 1,
         }
     }
 
@@ -42,31 +42,31 @@ impl Totals {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub enum WriteError {
+pub enum DiffWriteError {
     #[error(transparent)]
     Read(#[from] RestoreError),
     #[error(transparent)]
     Write(#[from] io::Error),
 }
 
-impl From<serde_json::Error> for WriteError {
+impl From<serde_json::Error> for DiffWriteError {
     fn from(error: serde_json::Error) -> Self {
-        WriteError::Write(error.into())
+        DiffWriteError::Write(error.into())
     }
 }
 
 /// Streams the changes as JSON, because there can be millions. A closed pipe is not an error.
-pub fn write_json(
-    difference: &Difference,
+pub fn write_diff_json(
+    difference: &KeyspaceDiff,
     out: &mut dyn Write,
-    monitor: &dyn Monitor,
-) -> Result<(), WriteError> {
+    monitor: &dyn ProgressMonitor,
+) -> Result<(), DiffWriteError> {
     let mut out = io::BufWriter::new(out);
     let (from, to) = (json_line(&difference.from)?, json_line(&difference.to)?);
-    let mut totals = Totals::default();
+    let mut totals = DiffTotals::default();
     let mut written = write!(out, "{{\"from\":{from},\n\"to\":{to},\n\"changes\":[");
     let mut separator = "\n";
-    let unchanged = difference.each(
+    let unchanged = difference.for_each_change(
         &mut |key| {
             totals.count(key.change);
             if written.is_ok() {
@@ -97,32 +97,35 @@ pub fn write_json(
 
 /// A bounded summary of a diff, for table output.
 #[derive(Debug, Clone)]
-pub struct Summary {
+pub struct DiffSummary {
     /// The source before the restore.
-    pub from: Side,
+    pub from: DiffSide,
     /// The source after the restore.
-    pub to: Side,
+    pub to: DiffSide,
     pub unchanged: u64,
     /// Totals by kind and namespace.
-    pub groups: BTreeMap<[String; 2], Totals>,
+    pub groups: BTreeMap<[String; 2], DiffTotals>,
     /// Totals of the groups beyond the row limit.
-    pub others: Totals,
-    pub totals: Totals,
+    pub others: DiffTotals,
+    pub totals: DiffTotals,
     /// The first changes, excluding Events and Leases.
     pub changes: Vec<ChangedKey>,
     /// Number of changes that are not in `changes`.
     pub not_shown: u64,
 }
 
-impl Summary {
-    pub fn of(difference: &Difference, monitor: &dyn Monitor) -> Result<Self, RestoreError> {
-        let mut all = Summary {
+impl DiffSummary {
+    pub fn from_diff(
+        difference: &KeyspaceDiff,
+        monitor: &dyn ProgressMonitor,
+    ) -> Result<Self, RestoreError> {
+        let mut all = DiffSummary {
             from: difference.from.clone(),
             to: difference.to.clone(),
             unchanged: 0,
             groups: BTreeMap::new(),
-            others: Totals::default(),
-            totals: Totals::default(),
+            others: DiffTotals::default(),
+            totals: DiffTotals::default(),
             changes: Vec::new(),
             not_shown: 0,
         };
@@ -130,28 +133,28 @@ impl Summary {
             all.totals.count(key.change);
             let object = key.object.as_ref();
             let namespace = object.and_then(|object| object.namespace.as_deref());
-            let group = [kind_of(&key), namespace.unwrap_or_default()].map(one_line);
+            let group = [display_kind(&key), namespace.unwrap_or_default()].map(one_line);
             if all.groups.len() < MAX_GROUPS || all.groups.contains_key(&group) {
                 all.groups.entry(group).or_default().count(key.change);
             } else {
                 all.others.count(key.change);
             }
-            let is_shown = !COUNTED_ONLY.contains(&kind_of(&key));
+            let is_shown = !COUNTED_ONLY.contains(&display_kind(&key));
             if is_shown && all.changes.len() < MAX_ROWS {
                 all.changes.push(key);
             } else {
                 all.not_shown += 1;
             }
         };
-        let unchanged = difference.each(&mut see, monitor)?;
+        let unchanged = difference.for_each_change(&mut see, monitor)?;
         monitor.finish();
-        Ok(Summary { unchanged, ..all })
+        Ok(DiffSummary { unchanged, ..all })
     }
 }
 
 /// Returns the kind of the key's object, falling back to its resource.
 #[must_use]
-pub fn kind_of(key: &ChangedKey) -> &str {
+pub fn display_kind(key: &ChangedKey) -> &str {
     let object = key.object.as_ref();
     object.map_or("(not an object)", |object| {
         object.kind.as_ref().unwrap_or(&object.resource)

@@ -7,7 +7,7 @@ use std::net::Ipv6Addr;
 /// An invalid membership flag. Messages use the flag names of `etcdutl`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum ClusterProblem {
+pub enum InitialClusterError {
     #[error("{flag}: the URL {url:?} {problem}")]
     Url {
         flag: &'static str,
@@ -43,10 +43,10 @@ pub enum ClusterProblem {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InitialCluster(BTreeMap<String, Vec<String>>);
 
-pub fn peer_urls(flag: &'static str, list: &str) -> Result<Vec<String>, ClusterProblem> {
+pub fn parse_peer_urls(flag: &'static str, list: &str) -> Result<Vec<String>, InitialClusterError> {
     let mut urls = Vec::new();
     for text in list.split(',') {
-        urls.push(peer_url(flag, text.trim())?);
+        urls.push(parse_peer_url(flag, text.trim())?);
     }
     urls.sort();
     Ok(urls)
@@ -54,8 +54,8 @@ pub fn peer_urls(flag: &'static str, list: &str) -> Result<Vec<String>, ClusterP
 
 /// Normalizes a URL as etcd does, by lowercasing the scheme. Member IDs are derived from the
 /// result.
-fn peer_url(flag: &'static str, text: &str) -> Result<String, ClusterProblem> {
-    let refused = |problem| ClusterProblem::Url {
+fn parse_peer_url(flag: &'static str, text: &str) -> Result<String, InitialClusterError> {
+    let refused = |problem| InitialClusterError::Url {
         flag,
         url: text.into(),
         problem,
@@ -104,22 +104,22 @@ fn is_host_and_port(text: &str) -> bool {
 
 impl InitialCluster {
     /// Parses `--initial-cluster`: `NAME=URL,NAME=URL`. A name is repeated for each of its URLs.
-    pub fn parse(text: &str) -> Result<Self, ClusterProblem> {
+    pub fn parse(text: &str) -> Result<Self, InitialClusterError> {
         const FLAG: &str = "--initial-cluster";
         let mut members: BTreeMap<String, Vec<String>> = BTreeMap::new();
         let mut seen = BTreeSet::new();
         for part in text.split(',').filter(|part| !part.is_empty()) {
             let Some((name, url)) = part.split_once('=') else {
-                return Err(ClusterProblem::NoUrl { part: part.into() });
+                return Err(InitialClusterError::NoUrl { part: part.into() });
             };
-            let url = peer_url(FLAG, url.trim())?;
+            let url = parse_peer_url(FLAG, url.trim())?;
             if !seen.insert(url.clone()) {
-                return Err(ClusterProblem::DuplicateUrl { url });
+                return Err(InitialClusterError::DuplicateUrl { url });
             }
             members.entry(name.into()).or_default().push(url);
         }
         if members.is_empty() {
-            return Err(ClusterProblem::Empty);
+            return Err(InitialClusterError::Empty);
         }
         members.values_mut().for_each(|urls| urls.sort());
         Ok(InitialCluster(members))
@@ -137,18 +137,18 @@ impl InitialCluster {
         name: &str,
         advertised: &[String],
         are_same: &dyn Fn(&[String], &[String]) -> bool,
-    ) -> Result<(), ClusterProblem> {
+    ) -> Result<(), InitialClusterError> {
         let listed = self
             .0
             .get(name)
-            .ok_or_else(|| ClusterProblem::NameMissing {
+            .ok_or_else(|| InitialClusterError::NameMissing {
                 name: name.into(),
                 names: self.0.keys().cloned().collect(),
             })?;
         if listed == advertised || are_same(listed, advertised) {
             return Ok(());
         }
-        Err(ClusterProblem::Differ {
+        Err(InitialClusterError::Differ {
             name: name.into(),
             advertised: advertised.to_vec(),
             listed: listed.clone(),
@@ -161,8 +161,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn urls_are_read_as_etcd_reads_them() {
-        let read = |list| peer_urls("--flag", list);
+    fn parses_urls_like_etcd() {
+        let read = |list| parse_peer_urls("--flag", list);
         assert_eq!(
             read("HTTPS://b:2380, http://[::1]:2380").unwrap(),
             ["http://[::1]:2380", "https://b:2380"]
@@ -190,11 +190,11 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_is_a_list_of_names_and_urls() {
+    fn parses_and_checks_initial_cluster() {
         let cluster = InitialCluster::parse("m2=http://b:1,m1=http://z:1,,m1=http://a:1").unwrap();
         assert_eq!(cluster.members()["m1"], ["http://a:1", "http://z:1"]);
         let same = |_: &[String], _: &[String]| false;
-        let urls = |list| peer_urls("--flag", list).unwrap();
+        let urls = |list| parse_peer_urls("--flag", list).unwrap();
         assert_eq!(
             cluster.check("m1", &urls("http://z:1,http://a:1"), &same),
             Ok(())

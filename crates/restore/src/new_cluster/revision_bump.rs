@@ -11,15 +11,15 @@ use jiff::Timestamp;
 use text::shell::ShellCommand;
 
 /// The minimum that `auto` adds to the highest known revision.
-pub const MARGIN: i64 = 1_000_000_000;
+pub const MIN_AUTO_BUMP: i64 = 1_000_000_000;
 /// An upper bound on a cluster's write rate.
-const PER_SECOND: i64 = 10_000;
+const MAX_REVISIONS_PER_SECOND: i64 = 10_000;
 /// Higher revisions are rejected, because they would leave no headroom for later restores.
-const HIGHEST: i64 = 1 << 62;
+const MAX_REVISION: i64 = 1 << 62;
 
 /// The revision bump that the user requested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Bump {
+pub enum RevisionBump {
     None,
     /// Relative to the snapshot's last record, as in `etcdutl`.
     By(i64),
@@ -30,7 +30,7 @@ pub enum Bump {
 
 /// A revision that a client may have seen.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Evidence {
+pub struct RevisionEvidence {
     /// Where the revision was found, for messages.
     pub from: String,
     pub revision: i64,
@@ -40,7 +40,7 @@ pub struct Evidence {
 
 /// The revision at which the restored cluster starts.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Target {
+pub struct BumpTarget {
     pub revision: i64,
     /// Explains to the user how `revision` was computed.
     pub reason: String,
@@ -50,10 +50,10 @@ pub struct Target {
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum RevisionProblem {
+pub enum RevisionBumpError {
     #[error(
         "the revision bump is too large: {from} + {by} exceeds the maximum allowed revision \
-         ({HIGHEST})"
+         ({MAX_REVISION})"
     )]
     Overflow { from: i64, by: i64 },
     #[error(
@@ -70,48 +70,52 @@ pub enum RevisionProblem {
 }
 
 /// Computes the starting revision. `last_record` and `current` are the snapshot's revisions.
-pub fn target(
-    bump: Bump,
+pub fn resolve_bump(
+    bump: RevisionBump,
     last_record: i64,
     current: i64,
-    evidence: &[Evidence],
+    evidence: &[RevisionEvidence],
     now: Timestamp,
-) -> Result<Option<Target>, RevisionProblem> {
+) -> Result<Option<BumpTarget>, RevisionBumpError> {
     let (from, by, reason, warnings) = match bump {
-        Bump::None => return Ok(None),
-        Bump::By(by) => (
+        RevisionBump::None => return Ok(None),
+        RevisionBump::By(by) => (
             last_record,
             by,
             format!("last stored revision ({last_record}) plus a bump of {by}"),
             Vec::new(),
         ),
-        Bump::To(revision) => (0, revision, "as requested".into(), Vec::new()),
-        Bump::Auto => auto(current, evidence, now),
+        RevisionBump::To(revision) => (0, revision, "as requested".into(), Vec::new()),
+        RevisionBump::Auto => auto_bump(current, evidence, now),
     };
     let revision = from
         .checked_add(by)
-        .filter(|revision| (0..=HIGHEST).contains(revision))
-        .ok_or(RevisionProblem::Overflow { from, by })?;
+        .filter(|revision| (0..=MAX_REVISION).contains(revision))
+        .ok_or(RevisionBumpError::Overflow { from, by })?;
     if revision <= current {
-        return Err(RevisionProblem::Falls {
+        return Err(RevisionBumpError::Falls {
             target: revision,
             current,
             last_record,
         });
     }
-    Ok(Some(Target {
+    Ok(Some(BumpTarget {
         revision,
         reason,
         warnings,
     }))
 }
 
-fn auto(current: i64, evidence: &[Evidence], now: Timestamp) -> (i64, i64, String, Vec<String>) {
+fn auto_bump(
+    current: i64,
+    evidence: &[RevisionEvidence],
+    now: Timestamp,
+) -> (i64, i64, String, Vec<String>) {
     let mut highest = (current, "the snapshot");
     let mut newest: Option<Timestamp> = None;
     let mut warnings = Vec::new();
     for found in evidence {
-        if !(0..=HIGHEST).contains(&found.revision) {
+        if !(0..=MAX_REVISION).contains(&found.revision) {
             warnings.push(format!(
                 "{}: ignoring invalid revision {}",
                 found.from, found.revision
@@ -126,7 +130,9 @@ fn auto(current: i64, evidence: &[Evidence], now: Timestamp) -> (i64, i64, Strin
     }
     // The cluster may have kept writing since the newest evidence.
     let age_s = newest.map_or(0, |at| now.duration_since(at).as_secs());
-    let by = age_s.saturating_mul(PER_SECOND).max(MARGIN);
+    let by = age_s
+        .saturating_mul(MAX_REVISIONS_PER_SECOND)
+        .max(MIN_AUTO_BUMP);
     let reason = format!(
         "highest known revision ({}, from {}) plus a bump of {by}",
         highest.0, highest.1
@@ -142,8 +148,8 @@ mod tests {
         text.parse().unwrap()
     }
 
-    fn evidence(revision: i64, time: Option<&str>) -> Evidence {
-        Evidence {
+    fn evidence(revision: i64, time: Option<&str>) -> RevisionEvidence {
+        RevisionEvidence {
             from: "backup x".into(),
             revision,
             at: time.map(at),
@@ -151,35 +157,54 @@ mod tests {
     }
 
     #[test]
-    fn a_number_counts_from_the_last_record_and_never_falls() {
+    fn explicit_bump_counts_from_last_record_and_must_increase() {
         let now = at("2026-11-22T00:00:00Z");
-        let decide = |bump, last_record, current| target(bump, last_record, current, &[], now);
-        assert_eq!(decide(Bump::None, 5, 9), Ok(None));
-        assert_eq!(decide(Bump::By(10), 5, 9).unwrap().unwrap().revision, 15);
-        assert_eq!(decide(Bump::To(10), 5, 9).unwrap().unwrap().revision, 10);
-        let error = decide(Bump::By(4), 5, 9).unwrap_err();
+        let decide =
+            |bump, last_record, current| resolve_bump(bump, last_record, current, &[], now);
+        assert_eq!(decide(RevisionBump::None, 5, 9), Ok(None));
+        assert_eq!(
+            decide(RevisionBump::By(10), 5, 9)
+                .unwrap()
+                .unwrap()
+                .revision,
+            15
+        );
+        assert_eq!(
+            decide(RevisionBump::To(10), 5, 9)
+                .unwrap()
+                .unwrap()
+                .revision,
+            10
+        );
+        let error = decide(RevisionBump::By(4), 5, 9).unwrap_err();
         let advice = "Use --bump-revision 5 or higher";
         assert!(error.to_string().ends_with(advice), "{error}");
         for (bump, last) in [
-            (Bump::By(i64::MAX), 5),
-            (Bump::By(1), i64::MAX),
-            (Bump::To(-1), 5),
+            (RevisionBump::By(i64::MAX), 5),
+            (RevisionBump::By(1), i64::MAX),
+            (RevisionBump::To(-1), 5),
         ] {
             let error = decide(bump, last, 9).unwrap_err();
-            assert!(matches!(error, RevisionProblem::Overflow { .. }), "{error}");
+            assert!(
+                matches!(error, RevisionBumpError::Overflow { .. }),
+                "{error}"
+            );
         }
     }
 
     #[test]
-    fn auto_begins_above_everything_that_is_known() {
+    fn auto_bump_exceeds_all_known_revisions() {
         let now = at("2026-11-22T00:00:00Z");
-        let decide =
-            |evidence: &[Evidence]| target(Bump::Auto, 5, 9, evidence, now).unwrap().unwrap();
-        assert_eq!(decide(&[]).revision, 9 + MARGIN);
+        let decide = |evidence: &[RevisionEvidence]| {
+            resolve_bump(RevisionBump::Auto, 5, 9, evidence, now)
+                .unwrap()
+                .unwrap()
+        };
+        assert_eq!(decide(&[]).revision, 9 + MIN_AUTO_BUMP);
         // A newer backup of the same repository, from after an earlier restore.
         let restored = evidence(7_000_000_000, Some("2026-11-21T23:59:00Z"));
         let found = decide(&[evidence(6, None), restored.clone()]);
-        assert_eq!(found.revision, 7_000_000_000 + MARGIN);
+        assert_eq!(found.revision, 7_000_000_000 + MIN_AUTO_BUMP);
         assert!(found.reason.contains("from backup x"), "{}", found.reason);
         // The newest evidence is ten days old, which allows for 10,000 revisions a second since.
         let old = evidence(100, Some("2026-11-12T00:00:00Z"));
@@ -190,7 +215,7 @@ mod tests {
             evidence(-1, None),
             evidence(7, Some("2027-11-12T00:00:00Z")),
         ]);
-        assert_eq!(found.revision, 9 + MARGIN);
+        assert_eq!(found.revision, 9 + MIN_AUTO_BUMP);
         assert_eq!(found.warnings.len(), 2);
     }
 }

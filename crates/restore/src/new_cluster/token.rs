@@ -22,7 +22,7 @@ const CHECK_DIGITS: usize = 8;
     "--restore-id {found:?} is not a valid restore ID; use the ID that `etcd-lifeboat \
      restore` printed on the first node"
 )]
-pub struct NotARestoreId {
+pub struct InvalidRestoreId {
     found: String,
 }
 
@@ -33,17 +33,17 @@ pub struct RestoreId(String);
 
 impl RestoreId {
     #[must_use]
-    pub fn of_random(bytes: [u8; 16]) -> Self {
+    pub fn from_random(bytes: [u8; 16]) -> Self {
         RestoreId(hex(&bytes))
     }
 
     /// Parses an ID that was printed on another node.
-    pub fn parse(text: &str) -> Result<Self, NotARestoreId> {
+    pub fn parse(text: &str) -> Result<Self, InvalidRestoreId> {
         let is_digit = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
         if text.len() == DIGITS && text.bytes().all(is_digit) {
             return Ok(RestoreId(text.into()));
         }
-        Err(NotARestoreId { found: text.into() })
+        Err(InvalidRestoreId { found: text.into() })
     }
 
     #[must_use]
@@ -54,35 +54,38 @@ impl RestoreId {
     /// Returns the ID that the first node prints. It lets the other nodes check that they restore
     /// the same data and revision.
     #[must_use]
-    pub fn made_for(&self, data_sha256: &[u8; 32], revision: Option<i64>) -> Self {
-        let start = self.start();
-        let check = digits(&start, data_sha256, revision, CHECK_DIGITS);
+    pub fn bound_to(&self, data_sha256: &[u8; 32], revision: Option<i64>) -> Self {
+        let start = self.marked_prefix();
+        let check = hash_digits(&start, data_sha256, revision, CHECK_DIGITS);
         RestoreId(start + &check)
     }
 
     /// Returns whether the ID is bound to other data or another revision. IDs from older versions
     /// are fully random and match everything.
     #[must_use]
-    pub fn is_for_other(&self, data_sha256: &[u8; 32], revision: Option<i64>) -> bool {
-        self.0.starts_with(&self.start()) && *self != self.made_for(data_sha256, revision)
+    pub fn conflicts_with(&self, data_sha256: &[u8; 32], revision: Option<i64>) -> bool {
+        self.0.starts_with(&self.marked_prefix()) && *self != self.bound_to(data_sha256, revision)
     }
 
     /// Returns the random digits, followed by the checksum that marks the ID as bound to data.
-    fn start(&self) -> String {
+    fn marked_prefix(&self) -> String {
         let random: String = self.0.chars().take(RANDOM_DIGITS).collect();
-        let check = digits(&random, &[0; 32], None, CHECK_DIGITS);
+        let check = hash_digits(&random, &[0; 32], None, CHECK_DIGITS);
         random + &check
     }
 
     /// Returns the cluster token, which depends on the ID, the data and the revision.
     #[must_use]
     pub fn token(&self, data_sha256: &[u8; 32], revision: Option<i64>) -> String {
-        format!("{PREFIX}{}", digits(&self.0, data_sha256, revision, DIGITS))
+        format!(
+            "{PREFIX}{}",
+            hash_digits(&self.0, data_sha256, revision, DIGITS)
+        )
     }
 }
 
 /// Returns the first `count` hex digits of a hash of the other arguments.
-fn digits(id: &str, data_sha256: &[u8; 32], revision: Option<i64>, count: usize) -> String {
+fn hash_digits(id: &str, data_sha256: &[u8; 32], revision: Option<i64>, count: usize) -> String {
     let mut hash = Context::new(&SHA256);
     hash.update(id.as_bytes());
     hash.update(data_sha256);
@@ -96,8 +99,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_same_restore_of_the_same_data_has_the_same_token() {
-        let id = RestoreId::of_random([7; 16]);
+    fn token_depends_on_id_data_and_revision() {
+        let id = RestoreId::from_random([7; 16]);
         let token = id.token(&[1; 32], Some(5));
         assert_eq!(
             RestoreId::parse(id.as_str())
@@ -109,7 +112,7 @@ mod tests {
             id.token(&[2; 32], Some(5)),
             id.token(&[1; 32], Some(6)),
             id.token(&[1; 32], None),
-            RestoreId::of_random([8; 16]).token(&[1; 32], Some(5)),
+            RestoreId::from_random([8; 16]).token(&[1; 32], Some(5)),
         ] {
             assert_ne!(other, token);
         }
@@ -119,13 +122,13 @@ mod tests {
     }
 
     #[test]
-    fn an_id_knows_its_data_and_that_of_an_older_program_gives_the_token_that_it_gave() {
-        let random = RestoreId::of_random([7; 16]);
-        let printed = random.made_for(&[1; 32], Some(5));
+    fn id_is_bound_to_data_and_legacy_ids_keep_their_token() {
+        let random = RestoreId::from_random([7; 16]);
+        let printed = random.bound_to(&[1; 32], Some(5));
         let id = RestoreId::parse(printed.as_str()).unwrap();
-        assert!(!id.is_for_other(&[1; 32], Some(5)));
-        assert!(id.is_for_other(&[2; 32], Some(5)) && id.is_for_other(&[1; 32], Some(6)));
-        assert!(!random.is_for_other(&[2; 32], Some(6)));
+        assert!(!id.conflicts_with(&[1; 32], Some(5)));
+        assert!(id.conflicts_with(&[2; 32], Some(5)) && id.conflicts_with(&[1; 32], Some(6)));
+        assert!(!random.conflicts_with(&[2; 32], Some(6)));
         assert_eq!(
             random.token(&[1; 32], Some(5)),
             "etcd-lifeboat-a1ea06d939b4ad4857f118eda6b1e6b0"

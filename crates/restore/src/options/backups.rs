@@ -1,22 +1,22 @@
 //! Lists the backups of one incarnation as recovery options, both alone and rolled forward with the
 //! change log.
 
-use super::cross_check::Reference;
+use super::cross_check::ReferenceBackup;
 use crate::error::RestoreError;
-use crate::options::ranking::{RecoveryOption, RecoverySource, Verdict};
-use crate::plan::Accepted;
-use crate::point_in_time::roll_forward::caveats;
+use crate::options::ranking::{OptionVerdict, RecoveryOption, RecoverySource};
+use crate::plan::SourceCheckOptions;
+use crate::point_in_time::roll_forward::point_in_time_caveats;
 use crate::restore_point::RestorePoint;
-use crate::source::Source;
-use change_log::{Database, Position, SegmentName, known_to};
-use disk::progress::Monitor;
-use etcd_file::new_cluster::Facts;
+use crate::source::RestoreSource;
+use change_log::{LogPosition, SegmentName, SourceDatabase, covered_until};
+use disk::progress::ProgressMonitor;
+use etcd_file::new_cluster::DatabaseInfo;
 use repository::change_log::{ChangeLog, ChangeLogError, taken_at};
-use repository::directory::{Entry, Kind, Repository};
+use repository::directory::{EntryKind, Repository, RepositoryEntry};
 use std::path::Path;
 
 /// Selects the backups to consider as recovery options.
-pub struct Backups<'b> {
+pub struct BackupSelection<'b> {
     /// The backup directory. It may not exist.
     pub root: &'b Path,
     /// The backup that `latest` selects, if any. Only its incarnation is considered.
@@ -26,19 +26,23 @@ pub struct Backups<'b> {
 }
 
 #[derive(Default)]
-pub(super) struct Found {
+pub(super) struct BackupRecoveryOptions {
     pub(super) options: Vec<RecoveryOption>,
     /// The newest valid backup.
-    pub(super) reference: Option<Reference>,
+    pub(super) reference: Option<ReferenceBackup>,
     /// The last revision of the change log that continues `reference`.
     pub(super) logged: Option<i64>,
 }
 
-impl Backups<'_> {
+impl BackupSelection<'_> {
     /// Lists options down to the newest valid backup. The change log reaches at least as far from
     /// there as from any older backup.
-    pub(super) fn options(&self, accepted: Accepted, monitor: &dyn Monitor) -> Found {
-        let mut found = Found::default();
+    pub(super) fn options(
+        &self,
+        accepted: SourceCheckOptions,
+        monitor: &dyn ProgressMonitor,
+    ) -> BackupRecoveryOptions {
+        let mut found = BackupRecoveryOptions::default();
         let Ok(repository) = Repository::open(self.root) else {
             return found;
         };
@@ -47,7 +51,7 @@ impl Backups<'_> {
             if !(self.is_of_cluster)(&path) {
                 continue;
             }
-            let record = entry.record();
+            let record = entry.metadata();
             let backup = entry.name.clone();
             let alone = |verdict| RecoveryOption {
                 time: record.map(taken_at),
@@ -59,8 +63,8 @@ impl Backups<'_> {
             };
             match open(&entry, &path, accepted, monitor) {
                 Ok((source, facts)) => {
-                    let log = ChangeLog::of(&repository);
-                    let mut reference = Reference {
+                    let log = ChangeLog::for_repository(&repository);
+                    let mut reference = ReferenceBackup {
                         source,
                         revision: facts.current_revision,
                         applied: facts.consistent_index,
@@ -69,11 +73,13 @@ impl Backups<'_> {
                         segments: Vec::new(),
                     };
                     found.roll_forward(&mut reference, (self.root, &entry.name), monitor);
-                    found.options.push(alone(Verdict::Verified));
+                    found.options.push(alone(OptionVerdict::Verified));
                     found.reference = Some(reference);
                     break;
                 }
-                Err(Rejection(reason)) => found.options.push(alone(Verdict::Rejected(reason))),
+                Err(Rejection(reason)) => {
+                    found.options.push(alone(OptionVerdict::Rejected(reason)))
+                }
             }
         }
         found
@@ -81,13 +87,14 @@ impl Backups<'_> {
 
     /// Returns the backups of the selected incarnation, and unreadable ones, whose incarnation is
     /// unknown.
-    fn newest_first(&self, repository: &Repository) -> Vec<Entry> {
+    fn newest_first(&self, repository: &Repository) -> Vec<RepositoryEntry> {
         let entries = repository.entries().unwrap_or_default();
         let candidates = repository.candidates(&entries, &|| ());
         let life_of = |name: &str| candidates.iter().find(|one| one.name == name)?.life;
         let history = self.latest.map(life_of);
-        let (mut backups, mut unreadable): (Vec<_>, Vec<_>) =
-            entries.into_iter().partition(|one| one.record().is_some());
+        let (mut backups, mut unreadable): (Vec<_>, Vec<_>) = entries
+            .into_iter()
+            .partition(|one| one.metadata().is_some());
         backups.retain(|one| history.is_none_or(|history| history == life_of(&one.name)));
         backups.sort_by_key(|one| {
             let order = one.candidate().map(|one| (one.revision, one.sequence));
@@ -95,7 +102,7 @@ impl Backups<'_> {
         });
         unreadable.retain(|one| {
             let is_newer = self.latest.is_none_or(|latest| one.name.as_str() > latest);
-            is_newer && matches!(one.kind, Kind::Unreadable(_))
+            is_newer && matches!(one.kind, EntryKind::Unreadable(_))
         });
         unreadable.into_iter().chain(backups).collect()
     }
@@ -108,24 +115,27 @@ struct Rejection(String);
 
 /// Opens and verifies a backup as a restore would, or returns the reason for rejecting it.
 fn open(
-    entry: &Entry,
+    entry: &RepositoryEntry,
     path: &Path,
-    accepted: Accepted,
-    monitor: &dyn Monitor,
-) -> Result<(Source, Facts), Rejection> {
-    if let Kind::Unreadable(problem) = &entry.kind {
+    accepted: SourceCheckOptions,
+    monitor: &dyn ProgressMonitor,
+) -> Result<(RestoreSource, DatabaseInfo), Rejection> {
+    if let EntryKind::Unreadable(problem) = &entry.kind {
         return Err(Rejection(problem.clone()));
     }
-    if let Some(missing) = entry.record().and_then(|record| record.incomplete.clone()) {
+    if let Some(missing) = entry
+        .metadata()
+        .and_then(|record| record.incomplete.clone())
+    {
         return Err(Rejection(missing));
     }
-    let source = Source::open(path).map_err(|error| Rejection(error.reason()))?;
+    let source = RestoreSource::open(path).map_err(|error| Rejection(error.reason()))?;
     let facts = accepted.verify(&source, monitor);
     Ok((source, facts.map_err(|error| Rejection(error.reason()))?))
 }
 
 /// The part of the change log that follows a backup.
-struct Continuation {
+struct LogContinuation {
     /// The intact segments, from the one that ends with the backup.
     intact: Vec<SegmentName>,
     /// The error in the segment after `intact`, if any.
@@ -133,17 +143,17 @@ struct Continuation {
     last: SegmentName,
 }
 
-impl Found {
+impl BackupRecoveryOptions {
     fn roll_forward(
         &mut self,
-        reference: &mut Reference,
+        reference: &mut ReferenceBackup,
         (root, backup): (&Path, &str),
-        monitor: &dyn Monitor,
+        monitor: &dyn ProgressMonitor,
     ) {
-        let Some(continuation) = continuation(reference) else {
+        let Some(continuation) = find_continuation(reference) else {
             return;
         };
-        let Continuation {
+        let LogContinuation {
             intact,
             damage,
             last,
@@ -154,14 +164,18 @@ impl Found {
             let source = RecoverySource::BackupAndChangeLog { backup, history };
             RecoveryOption::new(source, Some(revision), verdict)
         };
-        let (logged, reached) = (last.to.complete(), known_to(&intact, reference.revision));
+        let (logged, reached) = (
+            last.to.last_complete_revision(),
+            covered_until(&intact, reference.revision),
+        );
         self.logged = Some(logged);
         if logged > reached {
             let reason = match damage {
                 Some(damage) => damage.to_string(),
                 None => format!("the change log has a gap after revision {reached}"),
             };
-            self.options.push(option(logged, Verdict::Rejected(reason)));
+            self.options
+                .push(option(logged, OptionVerdict::Rejected(reason)));
         }
         if reached > reference.revision {
             reference.source.point = Some(RestorePoint {
@@ -169,15 +183,17 @@ impl Found {
                 life: history,
                 revision: reached,
             });
-            let end = intact.iter().rfind(|one| one.to.complete() == reached);
+            let end = intact
+                .iter()
+                .rfind(|one| one.to.last_complete_revision() == reached);
             self.options
-                .push(match caveats(&reference.source, monitor) {
+                .push(match point_in_time_caveats(&reference.source, monitor) {
                     Ok(caveats) => RecoveryOption {
                         time: end.map(|end| end.until),
                         caveats,
-                        ..option(reached, Verdict::Verified)
+                        ..option(reached, OptionVerdict::Verified)
                     },
-                    Err(error) => option(reached, Verdict::Rejected(error.reason())),
+                    Err(error) => option(reached, OptionVerdict::Rejected(error.reason())),
                 });
             reference.rolled_forward = reference.source.point.take();
         }
@@ -187,10 +203,15 @@ impl Found {
 
 /// Finds the segments that continue a backup. If etcd was restored to that backup, several
 /// incarnations continue it, and the newest one has the cluster's last state.
-fn continuation(reference: &Reference) -> Option<Continuation> {
-    let Reference { source, log, .. } = reference;
-    let end = Position::end_of(reference.revision);
-    let names: Vec<_> = log.stored().ok()?.iter().map(|one| one.name).collect();
+fn find_continuation(reference: &ReferenceBackup) -> Option<LogContinuation> {
+    let ReferenceBackup { source, log, .. } = reference;
+    let end = LogPosition::end_of(reference.revision);
+    let names: Vec<_> = log
+        .list_segments()
+        .ok()?
+        .iter()
+        .map(|one| one.name)
+        .collect();
     let cluster_id = source
         .record
         .as_ref()
@@ -220,7 +241,7 @@ fn continuation(reference: &Reference) -> Option<Continuation> {
             true => continues(reference, &intact).unwrap_or(is_of_cluster),
             false => is_of_cluster,
         };
-        belongs.then_some(Continuation {
+        belongs.then_some(LogContinuation {
             intact,
             damage,
             last,
@@ -228,12 +249,12 @@ fn continuation(reference: &Reference) -> Option<Continuation> {
     })
 }
 
-fn continues(reference: &Reference, intact: &[SegmentName]) -> Result<bool, RestoreError> {
+fn continues(reference: &ReferenceBackup, intact: &[SegmentName]) -> Result<bool, RestoreError> {
     let source = &reference.source;
-    let damaged = |error: &dyn ToString| RestoreError::damaged(&source.path, error.to_string());
+    let damaged = |error: &dyn ToString| RestoreError::corrupt(&source.path, error.to_string());
     let data = source.data();
-    let database = Database::open(&data).map_err(|error| damaged(&error))?;
-    let (history, _) = reference.log.history_of(intact.iter().take(2));
+    let database = SourceDatabase::open(&data).map_err(|error| damaged(&error))?;
+    let (history, _) = reference.log.history_from_segments(intact.iter().take(2));
     history
         .continues(&database)
         .map_err(|error| damaged(&error))

@@ -5,27 +5,27 @@
 //! the change log onto that backup. Failing that, it is at least compared with the revisions that
 //! the backup and the change log cover.
 
-use crate::options::ranking::Verdict;
+use crate::options::ranking::OptionVerdict;
 use crate::restore_point::RestorePoint;
-use crate::source::Source;
-use crate::wal_files::LogFiles;
+use crate::source::RestoreSource;
+use crate::wal_files::WalSegmentFiles;
 use crate::write_snapshot::{TemporarySnapshot, temporary_snapshot};
-use change_log::{Database, SegmentName, has_same_past};
-use disk::progress::Monitor;
+use change_log::{SegmentName, SourceDatabase, is_same_incarnation};
+use disk::progress::ProgressMonitor;
 use disk::scratch_file;
 use etcd_file::finding::printable;
 use etcd_file::keyspace::{
-    Fingerprints, KeyState, LiveKeys, Replayed, SortedKeys, read, replay_up_to,
+    KeyState, LiveKeys, ReplayOutcome, SortedKeys, ValueFingerprinter, read, replay_up_to,
 };
 use repository::change_log::ChangeLog;
 use std::error::Error;
 use std::path::Path;
 
-type Checked<T> = Result<T, Box<dyn Error>>;
+type CrossCheckResult<T> = Result<T, Box<dyn Error>>;
 
 /// A verified backup, and the intact part of the change log after it.
-pub(super) struct Reference {
-    pub(super) source: Source,
+pub(super) struct ReferenceBackup {
+    pub(super) source: RestoreSource,
     pub(super) revision: i64,
     /// The Raft index of the last entry applied to the backup.
     pub(super) applied: Option<u64>,
@@ -35,19 +35,19 @@ pub(super) struct Reference {
     pub(super) segments: Vec<SegmentName>,
 }
 
-impl Reference {
+impl ReferenceBackup {
     pub(super) fn cross_check(
         &self,
-        (database, revision): (&Source, i64),
+        (database, revision): (&RestoreSource, i64),
         wal_dir: &Path,
-        monitor: &dyn Monitor,
-    ) -> Verdict {
+        monitor: &dyn ProgressMonitor,
+    ) -> OptionVerdict {
         if revision < self.revision {
-            return Verdict::Superseded;
+            return OptionVerdict::Superseded;
         }
         self.compare((database, revision), wal_dir, monitor)
             .unwrap_or_else(|error| {
-                Verdict::Unverified(format!(
+                OptionVerdict::Unverified(format!(
                     "cannot compare this member's data with the backup: {error}"
                 ))
             })
@@ -55,19 +55,21 @@ impl Reference {
 
     fn compare(
         &self,
-        (database, revision): (&Source, i64),
+        (database, revision): (&RestoreSource, i64),
         wal_dir: &Path,
-        monitor: &dyn Monitor,
-    ) -> Checked<Verdict> {
-        let mut fingerprints = Fingerprints::default();
-        let mut keys_of = |source: &Source| {
+        monitor: &dyn ProgressMonitor,
+    ) -> CrossCheckResult<OptionVerdict> {
+        let mut fingerprints = ValueFingerprinter::default();
+        let mut keys_of = |source: &RestoreSource| {
             monitor.step("compare", source.data_bytes);
             let (data, progress) = (source.data(), &mut |bytes| monitor.advance(bytes));
             read(&data, &mut fingerprints, &scratch_file::create, progress)
         };
         let (own, of_backup) = (keys_of(database)?, keys_of(&self.source)?);
-        let log = LogFiles::open(wal_dir).ok();
-        let segments = log.as_ref().map_or_else(Vec::new, LogFiles::segments);
+        let log = WalSegmentFiles::open(wal_dir).ok();
+        let segments = log
+            .as_ref()
+            .map_or_else(Vec::new, WalSegmentFiles::segments);
         let backup = self.source.data();
         let scratch = &scratch_file::create;
         let replayed = replay_up_to(
@@ -80,13 +82,13 @@ impl Reference {
         );
         let obstacle = match replayed {
             Ok((replayed, _)) if replayed.revision == revision => {
-                let differs = first_difference(&own, LiveKeys::of(&of_backup, &replayed))?;
-                return Ok(differs.map_or(Verdict::Verified, |key| {
+                let differs = first_difference(&own, LiveKeys::new(&of_backup, &replayed))?;
+                return Ok(differs.map_or(OptionVerdict::Verified, |key| {
                     diverged(&key, "the backup and the WAL")
                 }));
             }
             Ok((
-                Replayed {
+                ReplayOutcome {
                     stopped: Some(stopped),
                     ..
                 },
@@ -97,18 +99,18 @@ impl Reference {
         };
         // A difference proves nothing here, because the change log can omit prefixes.
         if let Some((_snapshot, expected)) = self.state_at(revision, monitor) {
-            let (data, nothing) = (expected.data(), Replayed::default());
+            let (data, nothing) = (expected.data(), ReplayOutcome::default());
             let expected = read(&data, &mut fingerprints, scratch, &mut |bytes| {
                 monitor.advance(bytes)
             })?;
-            if first_difference(&own, LiveKeys::of(&expected, &nothing))?.is_none() {
-                return Ok(Verdict::Verified);
+            if first_difference(&own, LiveKeys::new(&expected, &nothing))?.is_none() {
+                return Ok(OptionVerdict::Verified);
             }
         }
-        if let Some(verdict) = self.contradiction(database, &own, &of_backup)? {
+        if let Some(verdict) = self.find_contradiction(database, &own, &of_backup)? {
             return Ok(verdict);
         }
-        Ok(Verdict::Unverified(format!(
+        Ok(OptionVerdict::Unverified(format!(
             "this member's data is consistent with the backup and the change log, but \
              changes after revision {} cannot be verified: {obstacle}",
             self.revision
@@ -120,31 +122,31 @@ impl Reference {
     fn state_at(
         &self,
         revision: i64,
-        monitor: &dyn Monitor,
-    ) -> Option<(TemporarySnapshot, Source)> {
+        monitor: &dyn ProgressMonitor,
+    ) -> Option<(TemporarySnapshot, RestoreSource)> {
         let point = self.rolled_forward.as_ref()?;
         let backup = self
             .source
             .path
             .parent()
             .filter(|_| point.revision == revision)?;
-        let mut source = Source::open(backup).ok()?;
+        let mut source = RestoreSource::open(backup).ok()?;
         source.point = Some(point.clone());
         let snapshot = temporary_snapshot(&source, monitor).ok()?;
-        let opened = Source::open(&snapshot.path).ok()?;
+        let opened = RestoreSource::open(&snapshot.path).ok()?;
         Some((snapshot, opened))
     }
 
-    fn contradiction(
+    fn find_contradiction(
         &self,
-        database: &Source,
+        database: &RestoreSource,
         own: &SortedKeys,
         of_backup: &SortedKeys,
-    ) -> Checked<Option<Verdict>> {
-        let nothing = Replayed::default();
+    ) -> CrossCheckResult<Option<OptionVerdict>> {
+        let nothing = ReplayOutcome::default();
         let (mut own, mut of_backup) = (
-            LiveKeys::of(own, &nothing),
-            LiveKeys::of(of_backup, &nothing),
+            LiveKeys::new(own, &nothing),
+            LiveKeys::new(of_backup, &nothing),
         );
         let mut earlier = next_key(&mut of_backup)?;
         // An etcd that was reset and has since passed the backup's revision shares no key with it.
@@ -168,36 +170,41 @@ impl Reference {
             is_related = true;
         }
         let (data, backup) = (database.data(), self.source.data());
-        let database = Database::open(&data)?;
-        if !is_related && has_same_past(&database, &Database::open(&backup)?)? != Some(true) {
+        let database = SourceDatabase::open(&data)?;
+        if !is_related
+            && is_same_incarnation(&database, &SourceDatabase::open(&backup)?)? != Some(true)
+        {
             let reason =
                 "this member has no data in common with the backup, so etcd may have been reset";
-            return Ok(Some(Verdict::Diverged(reason.into())));
+            return Ok(Some(OptionVerdict::Diverged(reason.into())));
         }
-        let (history, _) = self.log.history_of(self.segments.iter());
-        Ok(history.contradiction(&database)?.map(|revision| {
-            Verdict::Diverged(format!(
+        let (history, _) = self.log.history_from_segments(self.segments.iter());
+        Ok(history.find_contradiction(&database)?.map(|revision| {
+            OptionVerdict::Diverged(format!(
                 "the data at revision {revision} does not match the change log"
             ))
         }))
     }
 }
 
-fn diverged(key: &[u8], from: &str) -> Verdict {
-    Verdict::Diverged(format!("key {} does not match {from}", printable(key)))
+fn diverged(key: &[u8], from: &str) -> OptionVerdict {
+    OptionVerdict::Diverged(format!("key {} does not match {from}", printable(key)))
 }
 
 /// Skips the empty key, which marks a revision bump and is invisible to clients.
-fn next_key(keys: &mut LiveKeys<'_>) -> Checked<Option<KeyState>> {
+fn next_key(keys: &mut LiveKeys<'_>) -> CrossCheckResult<Option<KeyState>> {
     Ok(match keys.next()? {
         Some(marker) if marker.key.is_empty() => keys.next()?,
         next => next,
     })
 }
 
-fn first_difference(own: &SortedKeys, mut expected: LiveKeys<'_>) -> Checked<Option<Vec<u8>>> {
-    let nothing = Replayed::default();
-    let mut own = LiveKeys::of(own, &nothing);
+fn first_difference(
+    own: &SortedKeys,
+    mut expected: LiveKeys<'_>,
+) -> CrossCheckResult<Option<Vec<u8>>> {
+    let nothing = ReplayOutcome::default();
+    let mut own = LiveKeys::new(own, &nothing);
     loop {
         match (next_key(&mut own)?, next_key(&mut expected)?) {
             (Some(one), Some(other)) if one.key == other.key && one.is_same_version(&other) => {}

@@ -1,17 +1,17 @@
 //! Derives recovery options from a member's own database and WAL.
 
-use super::cross_check::Reference;
+use super::cross_check::ReferenceBackup;
 use crate::error::RestoreError;
-use crate::leftovers::restored_cluster;
-use crate::old_data_dir::wal_dir_of;
+use crate::leftovers::restored_cluster_id;
+use crate::old_data_dir::resolve_wal_dir;
 use crate::options::ranking::RecoverySource::{Database, DatabaseAndPartialWal, DatabaseAndWal};
-use crate::options::ranking::{RecoveryOption, Verdict};
-use crate::plan::Accepted;
-use crate::source::Source;
-use crate::surviving_member::{Survived, Survivor, wal_reach};
+use crate::options::ranking::{OptionVerdict, RecoveryOption};
+use crate::plan::SourceCheckOptions;
+use crate::source::RestoreSource;
+use crate::surviving_member::{ReplayedDatabase, SurvivingMember, wal_term_and_max_revision};
 use disk::durable_file;
 use disk::hidden_dir::HiddenDir;
-use disk::progress::Monitor;
+use disk::progress::ProgressMonitor;
 use std::path::{Path, PathBuf};
 use text::escape::counted;
 
@@ -25,24 +25,24 @@ pub struct MemberFiles<'m> {
 }
 
 /// A scratch directory for a WAL replay, on the filesystem that the restore itself will use.
-struct Workspace(HiddenDir);
+struct ReplayDir(HiddenDir);
 
-impl Drop for Workspace {
+impl Drop for ReplayDir {
     fn drop(&mut self) {
         // The next replay removes any leftovers.
-        let _ = durable_file::remove_dir(&self.0.path);
+        let _ = durable_file::remove_recursive(&self.0.path);
     }
 }
 
 impl MemberFiles<'_> {
     pub(super) fn options(
         &self,
-        reference: Option<&Reference>,
-        accepted: Accepted,
-        monitor: &dyn Monitor,
+        reference: Option<&ReferenceBackup>,
+        accepted: SourceCheckOptions,
+        monitor: &dyn ProgressMonitor,
     ) -> Vec<RecoveryOption> {
         let rejected =
-            |source, reason| RecoveryOption::new(source, None, Verdict::Rejected(reason));
+            |source, reason| RecoveryOption::new(source, None, OptionVerdict::Rejected(reason));
         let missing = match reference {
             Some(_) => {
                 "no valid backup has been taken since this member was restored, so there is \
@@ -51,35 +51,36 @@ impl MemberFiles<'_> {
             None => "there is no valid backup to compare this member's data with",
         };
         let reference = reference.filter(|reference| !self.was_restored_after(reference));
-        let wal_dir = wal_dir_of(self.data_dir, self.wal_dir);
-        let survivor = match Survivor::open(self.data_dir, self.wal_dir, accepted, monitor) {
+        let wal_dir = resolve_wal_dir(self.data_dir, self.wal_dir);
+        let survivor = match SurvivingMember::open(self.data_dir, self.wal_dir, accepted, monitor) {
             Ok(survivor) => survivor,
             Err(error) => {
                 let base = reference.and_then(|one| Some((one.revision, one.applied?)));
-                let reach = base.and_then(|base| wal_reach(&wal_dir, base));
+                let reach = base.and_then(|base| wal_term_and_max_revision(&wal_dir, base));
                 return vec![RecoveryOption {
                     unreplayed_to: reach.map(|(_, revision)| revision),
                     ..rejected(Database, error.reason())
                 }];
             }
         };
-        let judge = |database: &Path, revision| -> Result<Verdict, RestoreError> {
-            let source = Source::open(database)?;
+        let judge = |database: &Path, revision| -> Result<OptionVerdict, RestoreError> {
+            let source = RestoreSource::open(database)?;
             if database != survivor.database() {
                 accepted.without_hash().verify(&source, monitor)?;
             }
             Ok(match reference {
                 Some(reference) => reference.cross_check((&source, revision), &wal_dir, monitor),
-                None => Verdict::Unverified(missing.into()),
+                None => OptionVerdict::Unverified(missing.into()),
             })
         };
         let judge = |database: &Path, revision| {
-            judge(database, revision).unwrap_or_else(|error| Verdict::Rejected(error.reason()))
+            judge(database, revision)
+                .unwrap_or_else(|error| OptionVerdict::Rejected(error.reason()))
         };
         let mut options = Vec::new();
         let mut needs_database_alone = true;
-        let tail = wal_reach(&wal_dir, (survivor.revision, survivor.applied));
-        match self.replayed(&survivor, monitor) {
+        let tail = wal_term_and_max_revision(&wal_dir, (survivor.revision, survivor.applied));
+        match self.replay_in_scratch_dir(&survivor, monitor) {
             Err(error) => options.push(RecoveryOption {
                 unreplayed_to: tail.map(|(_, revision)| revision),
                 ..rejected(DatabaseAndWal, error.reason())
@@ -117,25 +118,26 @@ impl MemberFiles<'_> {
 
     /// Returns whether a restore has created a different cluster here since the backup. The backup
     /// then holds history that was discarded on purpose.
-    pub(super) fn was_restored_after(&self, reference: &Reference) -> bool {
-        let ids = restored_cluster(self.data_dir).zip(reference.source.record.as_ref());
+    pub(super) fn was_restored_after(&self, reference: &ReferenceBackup) -> bool {
+        let ids = restored_cluster_id(self.data_dir).zip(reference.source.record.as_ref());
         ids.is_some_and(|(own, record)| own != record.member.cluster_id)
     }
 
-    fn replayed(
+    fn replay_in_scratch_dir(
         &self,
-        survivor: &Survivor,
-        monitor: &dyn Monitor,
-    ) -> Result<(Survived, Workspace), RestoreError> {
+        survivor: &SurvivingMember,
+        monitor: &dyn ProgressMonitor,
+    ) -> Result<(ReplayedDatabase, ReplayDir), RestoreError> {
         let dir = HiddenDir::create(self.data_dir, "", "lifeboat-replay-", str::is_empty);
-        let dir = Workspace(dir.map_err(RestoreError::io("create a directory in", self.data_dir))?);
+        let dir = ReplayDir(dir.map_err(RestoreError::io("create a directory in", self.data_dir))?);
         let path = &dir.0.path;
-        let survived = survivor.collect(&path.join("data"), &|| (self.etcd)(path), monitor)?;
+        let survived =
+            survivor.replay_wal_tail(&path.join("data"), &|| (self.etcd)(path), monitor)?;
         Ok((survived, dir))
     }
 }
 
-fn caveats(survived: &Survived) -> Vec<String> {
+fn caveats(survived: &ReplayedDatabase) -> Vec<String> {
     let count = survived.maybe_unconfirmed_entries;
     let text = format!(
         "includes {} from the WAL that the cluster may not have committed. Writes that appeared \

@@ -10,14 +10,14 @@ mod cross_check;
 mod member;
 pub mod ranking;
 
-pub use backups::Backups;
+pub use backups::BackupSelection;
 pub use member::MemberFiles;
 
-use super::plan::Accepted;
-use disk::progress::Monitor;
-use ranking::{RecoveryOption, data_loss};
+use super::plan::SourceCheckOptions;
+use disk::progress::ProgressMonitor;
+use ranking::{RecoveryOption, describe_data_loss};
 
-const BEFORE_RESTORE: &str = "this backup appears to predate the last restore on this node. Using \
+const PREDATES_RESTORE_CAVEAT: &str = "this backup appears to predate the last restore on this node. Using \
     it may reintroduce changes that were rolled back by that restore";
 
 /// The validated recovery options of a node.
@@ -32,13 +32,13 @@ pub struct RecoveryOptions {
 impl RecoveryOptions {
     #[must_use]
     pub fn find(
-        backups: &Backups<'_>,
+        backups: &BackupSelection<'_>,
         member: Option<&MemberFiles<'_>>,
-        accepted: Accepted,
-        monitor: &dyn Monitor,
+        accepted: SourceCheckOptions,
+        monitor: &dyn ProgressMonitor,
     ) -> Self {
         // A backup with a CORRUPT alarm is restored only by name, and cannot verify other data.
-        let strict = Accepted {
+        let strict = SourceCheckOptions {
             allow_corrupt_alarm: false,
             ..accepted
         };
@@ -47,7 +47,7 @@ impl RecoveryOptions {
             && member.was_restored_after(reference)
         {
             for option in &mut backups.options {
-                option.caveats.push(BEFORE_RESTORE.into());
+                option.caveats.push(PREDATES_RESTORE_CAVEAT.into());
             }
         }
         let mut all = member.map_or_else(Vec::new, |member| {
@@ -68,7 +68,10 @@ impl RecoveryOptions {
             ("restored from", chosen.source.to_string()),
             ("recovery point", chosen.recovery_point()),
             ("keys", chosen.verdict.to_string()),
-            ("data loss", data_loss(chosen, &self.all, self.logged)),
+            (
+                "data loss",
+                describe_data_loss(chosen, &self.all, self.logged),
+            ),
         ];
         let caveats = chosen.caveats.iter().map(|text| ("note", text.clone()));
         let rows = rows.into_iter().chain(caveats);

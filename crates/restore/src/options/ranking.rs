@@ -28,7 +28,7 @@ pub enum RecoverySource {
 /// The result of validating a recovery option.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(tag = "status", content = "reason", rename_all = "kebab-case")]
-pub enum Verdict {
+pub enum OptionVerdict {
     /// Every key is covered by a checksum, or matches a source that has checksums.
     Verified,
     /// The option is restorable, but its keys are unverified: bbolt has no data page checksums.
@@ -54,7 +54,7 @@ pub struct RecoveryOption {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub time: Option<Timestamp>,
     #[serde(flatten)]
-    pub verdict: Verdict,
+    pub verdict: OptionVerdict,
     /// How the restored state can differ from the cluster at that revision.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub caveats: Vec<String>,
@@ -102,7 +102,7 @@ impl fmt::Display for RecoverySource {
     }
 }
 
-impl fmt::Display for Verdict {
+impl fmt::Display for OptionVerdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Verified => f.write_str("verified"),
@@ -116,7 +116,7 @@ impl fmt::Display for Verdict {
 
 impl RecoveryOption {
     #[must_use]
-    pub fn new(source: RecoverySource, revision: Option<i64>, verdict: Verdict) -> Self {
+    pub fn new(source: RecoverySource, revision: Option<i64>, verdict: OptionVerdict) -> Self {
         RecoveryOption {
             source,
             revision,
@@ -131,13 +131,16 @@ impl RecoveryOption {
     /// Returns whether the option may be chosen automatically.
     #[must_use]
     pub fn is_valid(&self) -> bool {
-        matches!(self.verdict, Verdict::Verified | Verdict::Unverified(_))
+        matches!(
+            self.verdict,
+            OptionVerdict::Verified | OptionVerdict::Unverified(_)
+        )
     }
 
     /// Returns a sort key. Higher is better.
     #[must_use]
     pub fn rank(&self) -> (Option<i64>, bool, u8) {
-        let is_verified = self.verdict == Verdict::Verified;
+        let is_verified = self.verdict == OptionVerdict::Verified;
         (self.revision, is_verified, self.source.completeness())
     }
 
@@ -154,7 +157,7 @@ impl RecoveryOption {
 
 /// Returns the valid option with the newest recovery point.
 #[must_use]
-pub fn best(options: &[RecoveryOption]) -> Option<&RecoveryOption> {
+pub fn best_recovery_option(options: &[RecoveryOption]) -> Option<&RecoveryOption> {
     // Among equal options the first wins, and backups are listed newest first.
     let valid = options.iter().rev().filter(|option| option.is_valid());
     valid.max_by_key(|option| option.rank())
@@ -163,7 +166,11 @@ pub fn best(options: &[RecoveryOption]) -> Option<&RecoveryOption> {
 /// Describes the data lost by restoring `chosen`. `logged` is the last revision that the change log
 /// should contain.
 #[must_use]
-pub fn data_loss(chosen: &RecoveryOption, all: &[RecoveryOption], logged: Option<i64>) -> String {
+pub fn describe_data_loss(
+    chosen: &RecoveryOption,
+    all: &[RecoveryOption],
+    logged: Option<i64>,
+) -> String {
     let revision = chosen.revision.unwrap_or_default();
     // The revision of a database that failed its checks may itself be corrupt.
     let is_credible =
@@ -194,51 +201,61 @@ pub fn data_loss(chosen: &RecoveryOption, all: &[RecoveryOption], logged: Option
 mod tests {
     use super::*;
 
-    fn backup(name: &str, revision: i64, verdict: Verdict) -> RecoveryOption {
+    fn backup(name: &str, revision: i64, verdict: OptionVerdict) -> RecoveryOption {
         let backup = name.into();
         RecoveryOption::new(RecoverySource::Backup { backup }, Some(revision), verdict)
     }
 
-    fn database(revision: i64, verdict: Verdict) -> RecoveryOption {
+    fn database(revision: i64, verdict: OptionVerdict) -> RecoveryOption {
         RecoveryOption::new(RecoverySource::Database, Some(revision), verdict)
     }
 
     #[test]
-    fn the_newest_valid_option_wins_and_a_verified_one_breaks_a_tie() {
+    fn newest_valid_option_wins_and_verified_breaks_ties() {
         let why = String::new;
         for (member, wins) in [
-            (database(11, Verdict::Unverified(why())), true),
-            (database(10, Verdict::Verified), true),
-            (database(10, Verdict::Unverified(why())), false),
-            (database(99, Verdict::Diverged(why())), false),
-            (database(99, Verdict::Rejected(why())), false),
+            (database(11, OptionVerdict::Unverified(why())), true),
+            (database(10, OptionVerdict::Verified), true),
+            (database(10, OptionVerdict::Unverified(why())), false),
+            (database(99, OptionVerdict::Diverged(why())), false),
+            (database(99, OptionVerdict::Rejected(why())), false),
         ] {
             let all = [
                 member,
-                backup("new", 10, Verdict::Verified),
-                backup("old", 10, Verdict::Verified),
+                backup("new", 10, OptionVerdict::Verified),
+                backup("old", 10, OptionVerdict::Verified),
             ];
-            assert_eq!(best(&all), Some(&all[usize::from(!wins)]), "{:?}", all[0]);
+            assert_eq!(
+                best_recovery_option(&all),
+                Some(&all[usize::from(!wins)]),
+                "{:?}",
+                all[0]
+            );
         }
-        assert_eq!(best(&[database(5, Verdict::Superseded)]), None);
+        assert_eq!(
+            best_recovery_option(&[database(5, OptionVerdict::Superseded)]),
+            None
+        );
     }
 
     #[test]
-    fn the_loss_names_the_newest_credible_revision() {
+    fn data_loss_names_newest_credible_revision() {
         let all = [
-            database(9000, Verdict::Diverged(String::new())),
-            backup("new", 20, Verdict::Rejected(String::new())),
-            backup("old", 10, Verdict::Verified),
+            database(9000, OptionVerdict::Diverged(String::new())),
+            backup("new", 20, OptionVerdict::Rejected(String::new())),
+            backup("old", 10, OptionVerdict::Verified),
         ];
-        let loss = data_loss(&all[2], &all, None);
+        let loss = describe_data_loss(&all[2], &all, None);
         assert!(loss.contains("at least revision 20."), "{loss}");
         assert!(loss.ends_with("may have reached revision 9000"), "{loss}");
-        assert!(data_loss(&all[2], &all[1..], Some(25)).ends_with("at least revision 25"));
-        assert!(data_loss(&all[2], &all[2..], Some(10)).ends_with("if any"));
+        assert!(describe_data_loss(&all[2], &all[1..], Some(25)).ends_with("at least revision 25"));
+        assert!(describe_data_loss(&all[2], &all[2..], Some(10)).ends_with("if any"));
         let wal = RecoveryOption {
             unreplayed_to: Some(17),
-            ..database(10, Verdict::Rejected(String::new()))
+            ..database(10, OptionVerdict::Rejected(String::new()))
         };
-        assert!(data_loss(&all[2], &[wal], None).ends_with("may have reached revision 17"));
+        assert!(
+            describe_data_loss(&all[2], &[wal], None).ends_with("may have reached revision 17")
+        );
     }
 }

@@ -1,14 +1,14 @@
 //! Selects the backup from which the change log of one incarnation reaches a revision.
 
 use crate::error::RestoreError;
-use crate::source::Source;
-use change_log::{Database, History, known_to};
+use crate::source::RestoreSource;
+use change_log::{LogHistory, SourceDatabase, covered_until};
 use jiff::Timestamp;
 use std::path::PathBuf;
 
 /// A backup that can be rolled forward.
 #[derive(Debug, Clone)]
-pub(super) struct Base {
+pub(super) struct BaseBackup {
     pub(super) path: PathBuf,
     pub(super) revision: i64,
     /// The time of the snapshot, or `None` if it has no metadata.
@@ -16,25 +16,26 @@ pub(super) struct Base {
 }
 
 /// Returns whether `history` continues the data in `base`.
-fn is_continued(history: &History<'_>, base: &Base) -> Result<bool, RestoreError> {
-    let source = Source::open(&base.path)?;
+fn is_continued(history: &LogHistory<'_>, base: &BaseBackup) -> Result<bool, RestoreError> {
+    let source = RestoreSource::open(&base.path)?;
     let data = source.data();
-    let damaged = |error: &dyn ToString| RestoreError::damaged(&source.path, error.to_string());
-    let database = Database::open(&data).map_err(|error| damaged(&error))?;
+    let damaged = |error: &dyn ToString| RestoreError::corrupt(&source.path, error.to_string());
+    let database = SourceDatabase::open(&data).map_err(|error| damaged(&error))?;
     history
         .continues(&database)
         .map_err(|error| damaged(&error))
 }
 
 /// Returns the newest backup that `history` can roll forward to `revision`.
-pub(super) fn leading_base<'b>(
-    history: &History<'_>,
-    bases: impl Iterator<Item = &'b Base>,
+pub(super) fn select_base_backup<'b>(
+    history: &LogHistory<'_>,
+    bases: impl Iterator<Item = &'b BaseBackup>,
     revision: i64,
-) -> Option<&'b Base> {
+) -> Option<&'b BaseBackup> {
     let names = history.segments();
-    let leads = |base: &&Base| {
-        base.revision <= revision && known_to(names, base.revision).max(base.revision) >= revision
+    let leads = |base: &&BaseBackup| {
+        base.revision <= revision
+            && covered_until(names, base.revision).max(base.revision) >= revision
     };
     let mut bases: Vec<_> = bases.filter(leads).collect();
     bases.sort_by_key(|base| std::cmp::Reverse((base.revision, base.at)));

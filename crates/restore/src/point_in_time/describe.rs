@@ -1,12 +1,12 @@
 //! Describes a recovery point to the user before it is restored.
 
-use crate::restore_point::{FoundPoint, Lost};
+use crate::restore_point::{LostChanges, ResolvedRecoveryPoint};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
 /// Formats a time in UTC, and also in `zone` if its offset differs.
 #[must_use]
-pub fn in_both_zones(at: Timestamp, zone: &TimeZone) -> String {
+pub fn format_utc_and_local(at: Timestamp, zone: &TimeZone) -> String {
     const FORMAT: &str = "%Y-%m-%d %H:%M:%S";
     let utc = at.to_zoned(TimeZone::UTC);
     let local = at.to_zoned(zone.clone());
@@ -20,11 +20,13 @@ pub fn in_both_zones(at: Timestamp, zone: &TimeZone) -> String {
     }
 }
 
-impl FoundPoint {
+impl ResolvedRecoveryPoint {
     /// Returns the plan rows for the recovery point, its warnings and the data loss.
     #[must_use]
     pub fn rows(&self, zone: &TimeZone) -> Vec<[String; 2]> {
-        let at = self.at.map(|at| format!(" at {}", in_both_zones(at, zone)));
+        let at = self
+            .at
+            .map(|at| format!(" at {}", format_utc_and_local(at, zone)));
         let from = match &self.point {
             None => "directly from the backup",
             Some(_) if self.is_in_history => "from the uncompacted history in the snapshot",
@@ -50,7 +52,7 @@ impl FoundPoint {
             );
             rows.push(["warning".into(), text]);
         }
-        if let Some(Lost {
+        if let Some(LostChanges {
             changes,
             until,
             is_earlier_life,
@@ -60,7 +62,7 @@ impl FoundPoint {
                 true => ", plus everything written since etcd was reset or restored",
                 false => "",
             };
-            let until = in_both_zones(until, zone);
+            let until = format_utc_and_local(until, zone);
             let changes = match changes {
                 1 => "1 change".into(),
                 _ => format!("{changes} changes"),
@@ -77,13 +79,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_moment_is_shown_as_the_person_and_as_the_logs_have_it() {
+    fn formats_time_in_utc_and_local_zone() {
         let at = "2026-12-20T21:30:00Z".parse().unwrap();
         let berlin = TimeZone::get("Europe/Berlin").unwrap();
         assert_eq!(
-            in_both_zones(at, &berlin),
+            format_utc_and_local(at, &berlin),
             "2026-12-20 21:30:00 UTC (2026-12-20 22:30:00 CET)"
         );
-        assert_eq!(in_both_zones(at, &TimeZone::UTC), "2026-12-20 21:30:00 UTC");
+        assert_eq!(
+            format_utc_and_local(at, &TimeZone::UTC),
+            "2026-12-20 21:30:00 UTC"
+        );
     }
 }

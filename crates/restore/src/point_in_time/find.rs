@@ -1,40 +1,43 @@
 //! Resolves a time or revision to the backup and the change log range that restore it.
 
-use super::nearest::{nearest_text, text_of};
-use crate::database_facts::read_facts;
+use super::nearest::{describe_target, suggest_nearest_points};
+use crate::database_facts::read_database_info;
 use crate::error::RestoreError;
-use crate::point_in_time::base_backup::{Base, leading_base};
-use crate::point_in_time::recovery_window::{Span, spans, spans_from};
-use crate::point_in_time::roll_back::earlier_revisions;
-use crate::restore_point::{FoundPoint, Lost, RestorePoint, Wanted};
-use crate::source::Source;
-use change_log::History;
+use crate::point_in_time::base_backup::{BaseBackup, select_base_backup};
+use crate::point_in_time::recovery_window::{RestorableRange, ranges_from_base, timeline_ranges};
+use crate::point_in_time::roll_back::uncompacted_revisions;
+use crate::restore_point::{LostChanges, RecoveryTarget, ResolvedRecoveryPoint, RestorePoint};
+use crate::source::RestoreSource;
+use change_log::LogHistory;
 use jiff::Timestamp;
-use repository::change_log::{ANSWER_WITHIN, ChangeLog, ChangeLogError, Newest, taken_at};
-use repository::directory::{Entry, Repository};
-use repository::timeline::at_time::AtTime;
-use repository::timeline::exact_time::ALL;
-use repository::timeline::{Moment, Timeline, Unrecorded};
+use repository::change_log::{ChangeLog, ChangeLogError, SYNC_TIMEOUT, SyncOutcome, taken_at};
+use repository::directory::{Repository, RepositoryEntry};
+use repository::timeline::at_time::TimeLookup;
+use repository::timeline::exact_time::ALL_KEYS;
+use repository::timeline::{Timeline, TimelinePoint, UnknownStateReason};
 use std::path::Path;
 
 /// Returns all restorable ranges of a repository, oldest first.
-pub fn reach(repository: &Repository, entries: &[Entry]) -> Result<Vec<Span>, RestoreError> {
-    Ok(spans(&Timeline::of(repository, entries)?))
+pub fn restorable_ranges(
+    repository: &Repository,
+    entries: &[RepositoryEntry],
+) -> Result<Vec<RestorableRange>, RestoreError> {
+    Ok(timeline_ranges(&Timeline::load(repository, entries)?))
 }
 
 /// Opens a backup or snapshot that the user specified.
-fn named(path: &Path) -> Result<Base, RestoreError> {
-    let source = Source::open(path)?;
-    Ok(Base {
+fn open_named_backup(path: &Path) -> Result<BaseBackup, RestoreError> {
+    let source = RestoreSource::open(path)?;
+    Ok(BaseBackup {
         path: path.into(),
-        revision: read_facts(&source.data(), &source.path)?.current_revision,
+        revision: read_database_info(&source.data(), &source.path)?.current_revision,
         at: source.record.as_ref().map(taken_at),
     })
 }
 
 /// Returns the recovery point of the backup itself.
-fn at_backup(base: &Base) -> FoundPoint {
-    FoundPoint {
+fn at_backup(base: &BaseBackup) -> ResolvedRecoveryPoint {
+    ResolvedRecoveryPoint {
         backup: base.path.clone(),
         point: None,
         revision: base.revision,
@@ -47,9 +50,13 @@ fn at_backup(base: &Base) -> FoundPoint {
 }
 
 /// Looks for `revision` in the uncompacted history of a later snapshot.
-fn in_history(root: &Path, backup: &Path, revision: i64) -> Option<FoundPoint> {
-    let earlier = earlier_revisions(&Source::open(backup).ok()?).ok()?;
-    earlier.contains(&revision).then(|| FoundPoint {
+fn find_in_uncompacted_history(
+    root: &Path,
+    backup: &Path,
+    revision: i64,
+) -> Option<ResolvedRecoveryPoint> {
+    let earlier = uncompacted_revisions(&RestoreSource::open(backup).ok()?).ok()?;
+    earlier.contains(&revision).then(|| ResolvedRecoveryPoint {
         backup: backup.into(),
         point: Some(RestorePoint {
             repository: root.into(),
@@ -66,9 +73,10 @@ fn in_history(root: &Path, backup: &Path, revision: i64) -> Option<FoundPoint> {
 }
 
 /// Returns a hint with the snapshot's oldest revision if the requested one was compacted.
-fn compacted_text(backup: &Path, wanted: Wanted) -> Option<String> {
-    let earlier = earlier_revisions(&Source::open(backup).ok()?).ok()?;
-    let is_before = matches!(wanted, Wanted::Revision(revision) if revision < earlier.start);
+fn compaction_hint(backup: &Path, wanted: RecoveryTarget) -> Option<String> {
+    let earlier = uncompacted_revisions(&RestoreSource::open(backup).ok()?).ok()?;
+    let is_before =
+        matches!(wanted, RecoveryTarget::Revision(revision) if revision < earlier.start);
     (is_before && earlier.start > 1 && !earlier.is_empty()).then(|| {
         let oldest = earlier.start;
         format!(
@@ -80,9 +88,9 @@ fn compacted_text(backup: &Path, wanted: Wanted) -> Option<String> {
 
 /// Returns a hint for a downloaded off-site backup that no change log continues. Its destination
 /// may hold backups from other times.
-fn of_copy_alone(base: &Base, spans: &[Span]) -> Option<String> {
+fn offsite_backup_hint(base: &BaseBackup, spans: &[RestorableRange]) -> Option<String> {
     let has_log = spans.iter().any(|span| span.to.revision > base.revision);
-    let record = Source::open(&base.path).ok()?.record?;
+    let record = RestoreSource::open(&base.path).ok()?.record?;
     let name = base.path.file_name()?.display();
     (record.is_brought && !has_log).then(|| {
         format!(
@@ -96,29 +104,29 @@ fn of_copy_alone(base: &Base, spans: &[Span]) -> Option<String> {
 }
 
 /// A recovery point, and the CRC of its revision's record if the change log has one.
-struct Found {
-    point: FoundPoint,
+struct PointCandidate {
+    point: ResolvedRecoveryPoint,
     record: Option<u32>,
 }
 
-struct Finding<'f> {
+struct PointResolver<'f> {
     root: &'f Path,
     timeline: Timeline,
     /// The backup that the user specified.
-    named: Option<Base>,
+    named: Option<BaseBackup>,
     running: Option<usize>,
     /// The first error from reading the change log.
     damage: Option<ChangeLogError>,
 }
 
-impl Finding<'_> {
-    fn bases_of(&self, life: usize) -> Vec<Base> {
+impl PointResolver<'_> {
+    fn bases_in_incarnation(&self, life: usize) -> Vec<BaseBackup> {
         if let Some(named) = &self.named {
             return vec![named.clone()];
         }
         let backups = self.timeline.backups().iter();
         let of_life = backups.filter(|backup| backup.life == life);
-        let bases = of_life.map(|backup| Base {
+        let bases = of_life.map(|backup| BaseBackup {
             path: backup.path.clone(),
             revision: backup.revision,
             at: Some(backup.at),
@@ -126,45 +134,50 @@ impl Finding<'_> {
         bases.collect()
     }
 
-    fn spans(&self) -> Vec<Span> {
+    fn spans(&self) -> Vec<RestorableRange> {
         match &self.named {
-            None => spans(&self.timeline),
-            Some(named) => spans_from(&self.timeline, named),
+            None => timeline_ranges(&self.timeline),
+            Some(named) => ranges_from_base(&self.timeline, named),
         }
     }
 
-    fn find(&mut self, moment: &Moment) -> Result<Option<Found>, RestoreError> {
-        let bases = self.bases_of(moment.life);
+    fn find(&mut self, moment: &TimelinePoint) -> Result<Option<PointCandidate>, RestoreError> {
+        let bases = self.bases_in_incarnation(moment.life);
         let mut record = None;
-        for names in self.timeline.logged(moment.life) {
-            let (history, mut problems) = self.timeline.log.history_of(names.iter());
+        for names in self.timeline.incarnation_chunks(moment.life) {
+            let (history, mut problems) = self.timeline.log.history_from_segments(names.iter());
             if !problems.is_empty() && self.damage.is_none() {
                 self.damage = Some(problems.swap_remove(0));
             }
-            record = record.or(history.record_of(moment.revision)?);
-            if let Some(base) = leading_base(&history, bases.iter(), moment.revision) {
+            record = record.or(history.first_record_checksum(moment.revision)?);
+            if let Some(base) = select_base_backup(&history, bases.iter(), moment.revision) {
                 let point = self.point(&history, base, moment);
-                return Ok(Some(Found { point, record }));
+                return Ok(Some(PointCandidate { point, record }));
             }
         }
         // A backup at exactly this revision needs no change log. A user-specified backup belongs to
         // the incarnation that its data indicates.
         let exact = bases.iter().rfind(|base| base.revision == moment.revision);
-        let is_of_life = |base: &&Base| {
+        let is_of_life = |base: &&BaseBackup| {
             let mut backups = self.timeline.backups().iter();
             let known = backups.find(|backup| backup.path == base.path);
             known.is_none_or(|known| known.life == moment.life)
         };
-        Ok(exact.filter(is_of_life).map(|base| Found {
-            point: FoundPoint {
-                life: self.timeline.life_of(moment),
+        Ok(exact.filter(is_of_life).map(|base| PointCandidate {
+            point: ResolvedRecoveryPoint {
+                life: self.timeline.previous_incarnation(moment),
                 ..at_backup(base)
             },
             record,
         }))
     }
 
-    fn point(&self, history: &History<'_>, base: &Base, moment: &Moment) -> FoundPoint {
+    fn point(
+        &self,
+        history: &LogHistory<'_>,
+        base: &BaseBackup,
+        moment: &TimelinePoint,
+    ) -> ResolvedRecoveryPoint {
         let names = history.segments();
         let revision = moment.revision;
         let point = names.first().map(|first| RestorePoint {
@@ -173,33 +186,36 @@ impl Finding<'_> {
             revision,
         });
         let is_earlier_life = self.running != Some(moment.life);
-        let lost = names.last().map(|last| Lost {
+        let lost = names.last().map(|last| LostChanges {
             changes: (last.to.main() - revision).max(0),
             until: last.until,
             is_earlier_life,
         });
-        FoundPoint {
+        ResolvedRecoveryPoint {
             backup: base.path.clone(),
             point: point.filter(|_| revision > base.revision),
             is_in_history: false,
             revision,
             at: Some(moment.at),
             lost: lost.filter(|lost| lost.changes > 0 || lost.is_earlier_life),
-            life: self.timeline.life_of(moment),
+            life: self.timeline.previous_incarnation(moment),
             other: None,
         }
     }
 
     /// Resolves a revision. After a restore without a revision bump, it can occur in several
     /// incarnations, and the newer one's change log can also contain the earlier history.
-    fn find_revision(&mut self, revision: i64) -> Result<Option<FoundPoint>, RestoreError> {
-        let mut found: Vec<(Moment, Found)> = Vec::new();
+    fn find_revision(
+        &mut self,
+        revision: i64,
+    ) -> Result<Option<ResolvedRecoveryPoint>, RestoreError> {
+        let mut found: Vec<(TimelinePoint, PointCandidate)> = Vec::new();
         let mut of_running = None;
         // Earlier incarnations that are known to have had this revision, or to have passed it.
         let (mut lost, mut passed) = (None, None);
-        for (life, known) in self.timeline.lives() {
+        for (life, known) in self.timeline.incarnations() {
             let at = self.timeline.at_revision(life, revision)?;
-            let moment = at.unwrap_or(Moment {
+            let moment = at.unwrap_or(TimelinePoint {
                 life,
                 revision,
                 at: known.since,
@@ -213,22 +229,23 @@ impl Finding<'_> {
                     found.push((moment, one));
                 }
             } else if let Some(at) = at {
-                lost = lost.or(self.timeline.life_of(&at));
+                lost = lost.or(self.timeline.previous_incarnation(&at));
             } else if self
-                .bases_of(life)
+                .bases_in_incarnation(life)
                 .iter()
                 .any(|base| base.revision > revision)
             {
-                passed = passed.or(self.timeline.life_of(&moment));
+                passed = passed.or(self.timeline.previous_incarnation(&moment));
             }
         }
         let Some((moment, oldest)) = found.pop() else {
             let running = self.running.filter(|_| self.named.is_none());
-            let bases = running.map_or_else(Vec::new, |life| self.bases_of(life));
+            let bases = running.map_or_else(Vec::new, |life| self.bases_in_incarnation(life));
             let mut later = bases.iter().filter(|base| base.revision > revision);
-            let point = later.find_map(|base| in_history(self.root, &base.path, revision));
+            let point =
+                later.find_map(|base| find_in_uncompacted_history(self.root, &base.path, revision));
             let other = lost.or(passed);
-            return Ok(point.map(|point| FoundPoint { other, ..point }));
+            return Ok(point.map(|point| ResolvedRecoveryPoint { other, ..point }));
         };
         // The running cluster also had this revision, but cannot be restored to it.
         let other = of_running.filter(|running| running.life != moment.life && found.is_empty());
@@ -236,10 +253,10 @@ impl Finding<'_> {
         match newer.or(other.map(|other| other.at)) {
             Some(newer) => Err(RestoreError::AmbiguousRevision {
                 revision,
-                older: time_text(moment.at),
-                newer: time_text(newer),
+                older: format_time(moment.at),
+                newer: format_time(newer),
             }),
-            None => Ok(Some(FoundPoint {
+            None => Ok(Some(ResolvedRecoveryPoint {
                 other: lost,
                 ..oldest.point
             })),
@@ -249,14 +266,21 @@ impl Finding<'_> {
 
 /// Asks a running server to flush its buffered changes if `wanted` is past the end of the change
 /// log. Returns whether the server confirmed that the log is complete up to that point.
-fn request_newest_changes(repository: &Repository, wanted: Wanted) -> bool {
-    let log = ChangeLog::of(repository);
-    let last = log.stored().ok().and_then(|all| Some(all.last()?.name));
+fn request_newest_changes(repository: &Repository, wanted: RecoveryTarget) -> bool {
+    let log = ChangeLog::for_repository(repository);
+    let last = log
+        .list_segments()
+        .ok()
+        .and_then(|all| Some(all.last()?.name));
     let is_beyond_log = match wanted {
-        Wanted::Time(time) => time <= Timestamp::now() && last.is_none_or(|last| time > last.until),
-        Wanted::Revision(revision) => last.is_none_or(|last| revision > last.to.complete()),
+        RecoveryTarget::Time(time) => {
+            time <= Timestamp::now() && last.is_none_or(|last| time > last.until)
+        }
+        RecoveryTarget::Revision(revision) => {
+            last.is_none_or(|last| revision > last.to.last_complete_revision())
+        }
     };
-    is_beyond_log && log.read_now(repository, ANSWER_WITHIN) == Newest::Known
+    is_beyond_log && log.request_sync(repository, SYNC_TIMEOUT) == SyncOutcome::Known
 }
 
 /// Resolves `wanted` using the change log in the repository `root`. Starts from `backup` if given,
@@ -264,28 +288,28 @@ fn request_newest_changes(repository: &Repository, wanted: Wanted) -> bool {
 ///
 /// # Errors
 /// If the point is not restorable, the error names the nearest points that are.
-pub fn find_point(
+pub fn resolve_recovery_point(
     root: &Path,
     backup: Option<&Path>,
-    wanted: Wanted,
+    wanted: RecoveryTarget,
     can_be_of_cluster: &dyn Fn(&Path) -> bool,
-) -> Result<FoundPoint, RestoreError> {
-    if let (Some(backup), Wanted::Revision(revision)) = (backup, wanted)
+) -> Result<ResolvedRecoveryPoint, RestoreError> {
+    if let (Some(backup), RecoveryTarget::Revision(revision)) = (backup, wanted)
         && can_be_of_cluster(backup)
-        && let Some(found) = in_history(root, backup, revision)
+        && let Some(found) = find_in_uncompacted_history(root, backup, revision)
     {
         return Ok(found);
     }
     let repository = Repository::open(root)?;
     let is_confirmed = request_newest_changes(&repository, wanted);
     let mut entries = repository.entries()?;
-    let named = backup.map(named).transpose()?;
+    let named = backup.map(open_named_backup).transpose()?;
     if named.is_none() {
         entries.retain(|entry| can_be_of_cluster(&root.join(&entry.name)));
     }
     if let Some(named) = named.as_ref().filter(|one| !can_be_of_cluster(&one.path)) {
         return Err(RestoreError::NoSuchMoment {
-            wanted: text_of(wanted),
+            wanted: describe_target(wanted),
             why: format!(
                 "{} belongs to another cluster (its certificates do not match)",
                 named.path.display()
@@ -293,37 +317,39 @@ pub fn find_point(
             nearest: "choose a backup of this cluster".into(),
         });
     }
-    let timeline = Timeline::of(&repository, &entries)?;
+    let timeline = Timeline::load(&repository, &entries)?;
     // The repository has no history, as on a new machine.
-    let alone = named.as_ref().filter(|_| timeline.lives().is_empty());
-    if let Some(named) = alone.filter(|named| wanted == Wanted::Revision(named.revision)) {
+    let alone = named
+        .as_ref()
+        .filter(|_| timeline.incarnations().is_empty());
+    if let Some(named) = alone.filter(|named| wanted == RecoveryTarget::Revision(named.revision)) {
         return Ok(at_backup(named));
     }
-    let mut finding = Finding {
+    let mut finding = PointResolver {
         root,
-        running: timeline.running(),
+        running: timeline.running_incarnation(),
         timeline,
         named,
         damage: None,
     };
     let mut why = String::from("it is outside the recovery window");
     let found = match wanted {
-        Wanted::Revision(revision) => finding.find_revision(revision)?,
-        Wanted::Time(time) => match finding.timeline.at(time, ALL)? {
-            AtTime::Is(moment) => finding.find(&moment)?.map(|found| found.point),
+        RecoveryTarget::Revision(revision) => finding.find_revision(revision)?,
+        RecoveryTarget::Time(time) => match finding.timeline.at_time(time, ALL_KEYS)? {
+            TimeLookup::Is(moment) => finding.find(&moment)?.map(|found| found.point),
             // etcd has been idle since.
-            AtTime::After(moment, Unrecorded::NotYet) if is_confirmed => {
+            TimeLookup::After(moment, UnknownStateReason::NotYet) if is_confirmed => {
                 finding.find(&moment)?.map(|found| found.point)
             }
-            AtTime::After(_, problem) => {
+            TimeLookup::After(_, problem) => {
                 why = problem.to_string();
                 None
             }
-            AtTime::Earlier { .. } => None,
+            TimeLookup::Earlier { .. } => None,
         },
     };
     found.ok_or_else(|| RestoreError::NoSuchMoment {
-        wanted: text_of(wanted),
+        wanted: describe_target(wanted),
         why: match &finding.damage {
             Some(damage) => format!("{why}: {damage}"),
             None => why,
@@ -331,15 +357,15 @@ pub fn find_point(
         nearest: {
             let spans = finding.spans();
             let named = finding.named.as_ref();
-            let advice = named.and_then(|named| of_copy_alone(named, &spans));
-            let compacted = named.and_then(|named| compacted_text(&named.path, wanted));
+            let advice = named.and_then(|named| offsite_backup_hint(named, &spans));
+            let compacted = named.and_then(|named| compaction_hint(&named.path, wanted));
             compacted
                 .or(advice)
-                .unwrap_or_else(|| nearest_text(&spans, wanted))
+                .unwrap_or_else(|| suggest_nearest_points(&spans, wanted))
         },
     })
 }
 
-fn time_text(at: Timestamp) -> String {
+fn format_time(at: Timestamp) -> String {
     format!("{at:.0}")
 }

@@ -3,7 +3,7 @@
 
 use crate::error::RestoreError;
 use crate::restore_point::RestorePoint;
-use change_log::{Kind, Version};
+use change_log::{KeyVersion, LogRecordKind};
 use repository::change_log::ChangeLog;
 use repository::directory::Repository;
 use repository::timeline::TimelineError;
@@ -15,15 +15,15 @@ pub(crate) fn digest_of_changes(
     point: &RestorePoint,
     after: i64,
 ) -> Result<[u8; 32], RestoreError> {
-    let log = ChangeLog::of(&Repository::open(&point.repository)?);
-    let (history, _) = log.history(log.life(point.life)?)?;
+    let log = ChangeLog::for_repository(&Repository::open(&point.repository)?);
+    let (history, _) = log.history(log.find_incarnation(point.life)?)?;
     let mut hash = Context::new(&SHA256);
     let mut last: Option<(Vec<u8>, Vec<u8>)> = None;
-    let state = |version: &Version<'_>| {
+    let state = |version: &KeyVersion<'_>| {
         let record = version.record;
         let mut state = record.revision.to_key().to_vec();
         match record.kind {
-            Kind::Deletion => {}
+            LogRecordKind::Deletion => {}
             _ => state.extend_from_slice(record.stored),
         }
         state
@@ -34,7 +34,7 @@ pub(crate) fn digest_of_changes(
             hash.update(part);
         }
     };
-    let read = history.versions(b"", after, point.revision, &mut |version| {
+    let read = history.for_each_version(b"", after, point.revision, &mut |version| {
         if version.record.revision.main > after {
             let key = version.record.key;
             if last.as_ref().is_some_and(|(before, _)| before != key) {

@@ -1,25 +1,25 @@
 //! Suggests the nearest recovery points when the requested one is not restorable.
 
-use crate::point_in_time::recovery_window::Span;
-use crate::restore_point::Wanted;
-use change_log::Mark;
+use crate::point_in_time::recovery_window::RestorableRange;
+use crate::restore_point::RecoveryTarget;
+use change_log::RevisionMark;
 use jiff::Timestamp;
 use text::shell::ShellCommand;
 
 /// Formats the nearest recovery points before and after `wanted` as command-line flags.
-pub(super) fn nearest_text(spans: &[Span], wanted: Wanted) -> String {
+pub(super) fn suggest_nearest_points(spans: &[RestorableRange], wanted: RecoveryTarget) -> String {
     let [before, after] = nearest(spans, wanted);
-    text_of_nearest(before, after)
+    format_suggestion(before, after)
 }
 
-fn nearest(spans: &[Span], wanted: Wanted) -> [Option<Mark>; 2] {
-    let is_before = |mark: &Mark| match wanted {
-        Wanted::Time(time) => mark.at <= time,
-        Wanted::Revision(revision) => mark.revision <= revision,
+fn nearest(spans: &[RestorableRange], wanted: RecoveryTarget) -> [Option<RevisionMark>; 2] {
+    let is_before = |mark: &RevisionMark| match wanted {
+        RecoveryTarget::Time(time) => mark.at <= time,
+        RecoveryTarget::Revision(revision) => mark.revision <= revision,
     };
-    let order = |mark: &Mark| match wanted {
-        Wanted::Time(_) => (mark.at.as_second(), mark.revision),
-        Wanted::Revision(_) => (mark.revision, 0),
+    let order = |mark: &RevisionMark| match wanted {
+        RecoveryTarget::Time(_) => (mark.at.as_second(), mark.revision),
+        RecoveryTarget::Revision(_) => (mark.revision, 0),
     };
     let ends = || spans.iter().flat_map(|span| [span.from, span.to]);
     [
@@ -28,15 +28,15 @@ fn nearest(spans: &[Span], wanted: Wanted) -> [Option<Mark>; 2] {
     ]
 }
 
-pub(super) fn text_of(wanted: Wanted) -> String {
+pub(super) fn describe_target(wanted: RecoveryTarget) -> String {
     match wanted {
-        Wanted::Time(time) => format!("the state at {time:.0}"),
-        Wanted::Revision(revision) => format!("revision {revision}"),
+        RecoveryTarget::Time(time) => format!("the state at {time:.0}"),
+        RecoveryTarget::Revision(revision) => format!("revision {revision}"),
     }
 }
 
-fn text_of_nearest(before: Option<Mark>, after: Option<Mark>) -> String {
-    let text = |mark: Mark| {
+fn format_suggestion(before: Option<RevisionMark>, after: Option<RevisionMark>) -> String {
+    let text = |mark: RevisionMark| {
         let known = (mark.at != Timestamp::MIN).then(|| format!(" ({:.0})", mark.at));
         format!(
             "{}{}",

@@ -1,37 +1,37 @@
 //! Computes the recovery window: each verified backup, plus the range that the change log covers
 //! without a gap after it.
 
-use crate::point_in_time::base_backup::Base;
-use change_log::{Mark, SegmentName, known_to};
+use crate::point_in_time::base_backup::BaseBackup;
+use change_log::{RevisionMark, SegmentName, covered_until};
 use jiff::Timestamp;
 use repository::timeline::Timeline;
 
 /// A contiguous range of recovery points.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Span {
-    pub from: Mark,
-    pub to: Mark,
+pub struct RestorableRange {
+    pub from: RevisionMark,
+    pub to: RevisionMark,
 }
 
 /// Returns all restorable ranges, oldest first.
-pub(super) fn spans(timeline: &Timeline) -> Vec<Span> {
-    let mut lives = timeline.lives();
+pub(super) fn timeline_ranges(timeline: &Timeline) -> Vec<RestorableRange> {
+    let mut lives = timeline.incarnations();
     lives.reverse();
     let of_life = |(life, _)| {
         let backups = timeline.backups().iter();
         let backups = backups.filter(|backup| backup.life == life);
-        let marks = backups.map(|backup| Mark {
+        let marks = backups.map(|backup| RevisionMark {
             revision: backup.revision,
             at: backup.at,
         });
-        spans_of(marks.collect(), &intact(timeline, life))
+        merge_ranges(marks.collect(), &intact_segments(timeline, life))
     };
     lives.into_iter().flat_map(of_life).collect()
 }
 
 /// Returns an incarnation's change log histories, without the unreadable segments.
-fn intact(timeline: &Timeline, life: usize) -> Vec<Vec<SegmentName>> {
-    let mut logged = timeline.logged(life);
+fn intact_segments(timeline: &Timeline, life: usize) -> Vec<Vec<SegmentName>> {
+    let mut logged = timeline.incarnation_chunks(life);
     for names in &mut logged {
         names.retain(|name| timeline.log.verify(name).is_ok());
     }
@@ -39,30 +39,34 @@ fn intact(timeline: &Timeline, life: usize) -> Vec<Vec<SegmentName>> {
 }
 
 /// Returns the range reachable from one backup or snapshot, of which only the revision is known.
-pub(super) fn spans_from(timeline: &Timeline, base: &Base) -> Vec<Span> {
-    let mark = Mark {
+pub(super) fn ranges_from_base(timeline: &Timeline, base: &BaseBackup) -> Vec<RestorableRange> {
+    let mark = RevisionMark {
         revision: base.revision,
         at: base.at.unwrap_or(Timestamp::MIN),
     };
-    let lives = timeline.lives().into_iter();
-    let spans = lives.flat_map(|(life, _)| spans_of(vec![mark], &intact(timeline, life)));
+    let lives = timeline.incarnations().into_iter();
+    let spans =
+        lives.flat_map(|(life, _)| merge_ranges(vec![mark], &intact_segments(timeline, life)));
     let longest = spans.max_by_key(|span| span.to.revision);
-    vec![longest.unwrap_or(Span {
+    vec![longest.unwrap_or(RestorableRange {
         from: mark,
         to: mark,
     })]
 }
 
 /// Returns the merged ranges for the backups and change log histories of one incarnation.
-fn spans_of(mut backups: Vec<Mark>, logged: &[Vec<SegmentName>]) -> Vec<Span> {
+fn merge_ranges(
+    mut backups: Vec<RevisionMark>,
+    logged: &[Vec<SegmentName>],
+) -> Vec<RestorableRange> {
     backups.sort();
-    let mut merged: Vec<Span> = Vec::new();
+    let mut merged: Vec<RestorableRange> = Vec::new();
     for from in backups {
         let reached = logged.iter().filter_map(|names| {
-            let revision = known_to(names, from.revision);
+            let revision = covered_until(names, from.revision);
             let mut read = names.iter().rev();
             let read = read.find(|name| name.after.main() < revision)?;
-            (revision > from.revision).then_some(Mark {
+            (revision > from.revision).then_some(RevisionMark {
                 revision,
                 at: read.until,
             })
@@ -75,7 +79,7 @@ fn spans_of(mut backups: Vec<Mark>, logged: &[Vec<SegmentName>]) -> Vec<Span> {
                 let later = [to, from].into_iter().filter(|_| is_same);
                 last.to = later.chain([last.to, to]).max().unwrap_or(to);
             }
-            _ => merged.push(Span { from, to }),
+            _ => merged.push(RestorableRange { from, to }),
         }
     }
     merged
@@ -85,9 +89,9 @@ fn spans_of(mut backups: Vec<Mark>, logged: &[Vec<SegmentName>]) -> Vec<Span> {
 mod tests {
     use super::*;
 
-    fn mark(revision: i64) -> Mark {
+    fn mark(revision: i64) -> RevisionMark {
         let at = Timestamp::from_second(revision).unwrap();
-        Mark { revision, at }
+        RevisionMark { revision, at }
     }
 
     /// One revision a second.
@@ -97,8 +101,8 @@ mod tests {
                 number: 1,
                 cluster_id: 7,
             },
-            after: change_log::Position::end_of(after),
-            to: change_log::Position::end_of(to),
+            after: change_log::LogPosition::end_of(after),
+            to: change_log::LogPosition::end_of(to),
             since: mark(after).at,
             until: mark(to).at,
             is_thinned: false,
@@ -107,13 +111,13 @@ mod tests {
 
     fn reached(backups: &[i64], names: &[SegmentName]) -> Vec<(i64, i64)> {
         let backups = backups.iter().copied().map(mark);
-        let spans = spans_of(backups.collect(), &[names.to_vec()]);
-        let span = |span: &Span| (span.from.revision, span.to.revision);
+        let spans = merge_ranges(backups.collect(), &[names.to_vec()]);
+        let span = |span: &RestorableRange| (span.from.revision, span.to.revision);
         spans.iter().map(span).collect()
     }
 
     #[test]
-    fn a_restore_reaches_from_each_backup_to_the_next_gap() {
+    fn range_extends_from_backup_to_next_gap() {
         let names = [segment(100, 200), segment(200, 300), segment(350, 400)];
         assert_eq!(reached(&[150], &names), [(150, 300)]);
         assert_eq!(reached(&[150, 290], &names), [(150, 300)]);
@@ -127,12 +131,12 @@ mod tests {
     }
 
     #[test]
-    fn where_nothing_changes_a_restore_reaches_to_the_newest_backup() {
-        let later = Mark {
+    fn idle_range_extends_to_newest_backup() {
+        let later = RevisionMark {
             revision: 200,
             at: mark(900).at,
         };
-        let spans = spans_of(vec![mark(150), later], &[vec![segment(100, 200)]]);
+        let spans = merge_ranges(vec![mark(150), later], &[vec![segment(100, 200)]]);
         assert_eq!(spans.len(), 1);
         assert_eq!(spans[0].to, later);
     }

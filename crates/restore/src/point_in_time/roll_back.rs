@@ -1,21 +1,21 @@
 //! Rolls a database back to an earlier revision that etcd had not compacted yet.
 
-use crate::database::write;
+use crate::database::write_rewritten_pages;
 use crate::error::RestoreError;
-use crate::source::Source;
-use change_log::Database;
+use crate::source::RestoreSource;
+use change_log::SourceDatabase;
 use etcd_file::ReadAt;
-use etcd_file::bolt::{Bolt, Rewrite};
-use etcd_file::later_state::go_back;
+use etcd_file::bolt::{BoltFile, BoltRewrite};
+use etcd_file::later_state::roll_back_to;
 use std::fs::File;
 use std::ops::Range;
 use std::path::Path;
 
 /// Returns the uncompacted revisions that precede the snapshot's current one.
-pub(super) fn earlier_revisions(source: &Source) -> Result<Range<i64>, RestoreError> {
-    let damaged = |error: change_log::EdgeError| RestoreError::damaged(&source.path, error);
+pub(super) fn uncompacted_revisions(source: &RestoreSource) -> Result<Range<i64>, RestoreError> {
+    let damaged = |error: change_log::IngestError| RestoreError::corrupt(&source.path, error);
     let data = source.data();
-    let database = Database::open(&data).map_err(damaged)?;
+    let database = SourceDatabase::open(&data).map_err(damaged)?;
     Ok(database.compacted().main().max(1)..database.revision().map_err(damaged)?)
 }
 
@@ -31,10 +31,11 @@ pub(super) fn remove_changes(
         revision,
         problem: problem.to_string(),
     };
-    let bolt = Bolt::open(data).map_err(|error| failed(&error))?;
-    let mut rewrite = Rewrite::of(&bolt).map_err(|error| failed(&error))?;
-    go_back(&bolt, &mut rewrite, revision, ended_lease_ttl_s).map_err(|error| failed(&error))?;
+    let bolt = BoltFile::open(data).map_err(|error| failed(&error))?;
+    let mut rewrite = BoltRewrite::new(&bolt).map_err(|error| failed(&error))?;
+    roll_back_to(&bolt, &mut rewrite, revision, ended_lease_ttl_s)
+        .map_err(|error| failed(&error))?;
     let rewritten = rewrite.finish().map_err(|error| failed(&error))?;
-    write(file, path, &rewritten)?;
+    write_rewritten_pages(file, path, &rewritten)?;
     Ok(rewritten.new_bytes)
 }

@@ -4,14 +4,14 @@
 mod tests;
 
 use super::error::RestoreError;
-use super::old_data_dir::{OldMember, wal_dir_of};
-use super::plan::{Accepted, free_bytes};
-use super::source::Source;
-use crate::database_facts::read_facts;
-use crate::wal_files::LogFiles;
+use super::old_data_dir::{StoppedMember, resolve_wal_dir};
+use super::plan::{SourceCheckOptions, free_bytes};
+use super::source::RestoreSource;
+use crate::database_facts::read_database_info;
+use crate::wal_files::WalSegmentFiles;
 use crate::wal_replay::replay;
-use disk::progress::Monitor;
-use disk::regular_file::LocalFile;
+use disk::progress::ProgressMonitor;
+use disk::regular_file::RegularFile;
 use etcd_file::raft::{WalTail, changes_data};
 use std::path::{Path, PathBuf};
 use text::escape::size;
@@ -20,11 +20,11 @@ use text::escape::size;
 const RESERVE_BYTES: u64 = 384 << 20;
 
 /// Returns the path of the node's etcd binary. Called only if there is something to replay.
-pub type EtcdBinary<'e> = &'e dyn Fn() -> Result<PathBuf, RestoreError>;
+pub type EtcdBinaryProvider<'e> = &'e dyn Fn() -> Result<PathBuf, RestoreError>;
 
 /// A member whose database has passed the checks of a restore.
-pub struct Survivor {
-    source: Source,
+pub struct SurvivingMember {
+    source: RestoreSource,
     wal_dir: PathBuf,
     pub(super) applied: u64,
     /// The revision of the database alone.
@@ -33,7 +33,7 @@ pub struct Survivor {
 
 /// The database of a member with its WAL replayed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Survived {
+pub struct ReplayedDatabase {
     pub db: PathBuf,
     pub revision: i64,
     /// The number of WAL entries that were not yet in the database.
@@ -44,24 +44,24 @@ pub struct Survived {
     pub wal_problem: Option<String>,
 }
 
-impl Survivor {
+impl SurvivingMember {
     /// Checks every page and record of the member's database. The WAL may be corrupt or missing.
     pub fn open(
         data_dir: &Path,
         wal_dir: Option<&Path>,
-        accepted: Accepted,
-        monitor: &dyn Monitor,
+        accepted: SourceCheckOptions,
+        monitor: &dyn ProgressMonitor,
     ) -> Result<Self, RestoreError> {
-        let (old, _) = OldMember::salvage(data_dir, wal_dir)?;
+        let (old, _) = StoppedMember::salvage(data_dir, wal_dir)?;
         if old.was_removed() {
             let path = data_dir.into();
             return Err(RestoreError::Removed { path });
         }
-        let source = Source::open(&old.database)?;
+        let source = RestoreSource::open(&old.database)?;
         let facts = accepted.without_hash().verify(&source, monitor)?;
-        Ok(Survivor {
+        Ok(SurvivingMember {
             source,
-            wal_dir: wal_dir_of(data_dir, wal_dir),
+            wal_dir: resolve_wal_dir(data_dir, wal_dir),
             applied: facts.consistent_index.unwrap_or_default(),
             revision: facts.current_revision,
         })
@@ -74,16 +74,16 @@ impl Survivor {
 
     /// Replays the readable part of the WAL without changing the member's files. `scratch` must not
     /// exist, and is created only if there is something to replay.
-    pub fn collect(
+    pub fn replay_wal_tail(
         &self,
         scratch: &Path,
-        etcd: EtcdBinary<'_>,
-        monitor: &dyn Monitor,
-    ) -> Result<Survived, RestoreError> {
-        let log = LogFiles::open(&self.wal_dir)?;
+        etcd: EtcdBinaryProvider<'_>,
+        monitor: &dyn ProgressMonitor,
+    ) -> Result<ReplayedDatabase, RestoreError> {
+        let log = WalSegmentFiles::open(&self.wal_dir)?;
         let segments = log.segments();
         let tail = WalTail::after(&segments, self.applied);
-        let mut survived = Survived {
+        let mut survived = ReplayedDatabase {
             db: self.source.path.clone(),
             revision: self.revision,
             replayed_entries: 0,
@@ -91,7 +91,7 @@ impl Survivor {
             wal_problem: tail.problem.as_ref().map(ToString::to_string),
         };
         let mut has_changes = false;
-        let read = tail.each(&mut |entry| has_changes |= changes_data(entry));
+        let read = tail.for_each_entry(&mut |entry| has_changes |= changes_data(entry));
         read.map_err(RestoreError::not_replayed)?;
         if has_changes {
             // A member that still runs on this filesystem must not run out of space.
@@ -105,10 +105,10 @@ impl Survivor {
             }
             let etcd = etcd()?;
             survived.db = replay(&self.source, &tail, &etcd, scratch, monitor)?;
-            let facts = read_facts(&LocalFile::open(&survived.db)?, &survived.db)?;
+            let facts = read_database_info(&RegularFile::open(&survived.db)?, &survived.db)?;
             survived.revision = facts.current_revision;
             survived.replayed_entries = tail.len();
-            survived.maybe_unconfirmed_entries = tail.uncommitted_of(tail.len());
+            survived.maybe_unconfirmed_entries = tail.uncommitted_count(tail.len());
         }
         Ok(survived)
     }
@@ -116,11 +116,14 @@ impl Survivor {
 
 /// Returns the last term in the WAL, and an upper bound on the revision after replaying the entries
 /// past `applied`. Each request creates at most one revision.
-pub(super) fn wal_reach(wal_dir: &Path, (revision, applied): (i64, u64)) -> Option<(u64, i64)> {
-    let log = LogFiles::open(wal_dir).ok()?;
+pub(super) fn wal_term_and_max_revision(
+    wal_dir: &Path,
+    (revision, applied): (i64, u64),
+) -> Option<(u64, i64)> {
+    let log = WalSegmentFiles::open(wal_dir).ok()?;
     let segments = log.segments();
     let (tail, mut requests) = (WalTail::after(&segments, applied), 0);
-    let read = tail.each(&mut |entry| requests += i64::from(changes_data(entry)));
+    let read = tail.for_each_entry(&mut |entry| requests += i64::from(changes_data(entry)));
     read.ok()
         .map(|()| (tail.last_term, revision.saturating_add(requests)))
 }

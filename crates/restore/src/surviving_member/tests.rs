@@ -1,28 +1,28 @@
 //! Tests recovery from the disk of a member that lost quorum, including writes only in its WAL.
 
-use crate::diff::compare::{ChangedKey, Difference};
+use crate::diff::compare::{ChangedKey, KeyspaceDiff};
 use crate::error::RestoreError;
-use crate::plan::Accepted;
-use crate::surviving_member::{Survived, Survivor};
-use disk::progress::Silent;
+use crate::plan::SourceCheckOptions;
+use crate::surviving_member::{ReplayedDatabase, SurvivingMember};
+use disk::progress::NoopMonitor;
 use rstest::rstest;
 use std::path::{Path, PathBuf};
 use tempfile::TempDir;
-use test_support::etcd_binaries::{Binaries, Version, require};
-use test_support::etcd_server::{Options, Server};
+use test_support::etcd_binaries::{EtcdInstallation, EtcdMinorVersion, require};
+use test_support::etcd_server::{TestEtcd, TestEtcdOptions};
 
 /// Starts three members, crashes one, writes keys, then crashes the rest. Returns one of the last
 /// two members and the acknowledged keys.
-fn survivor(binaries: &Binaries) -> (Server, Vec<Vec<u8>>) {
+fn crash_cluster(binaries: &EtcdInstallation) -> (TestEtcd, Vec<Vec<u8>>) {
     // Delay backend commits, so that the writes exist only in the WAL even on a slow machine.
-    let options = Options {
+    let options = TestEtcdOptions {
         flags: vec![
             "--backend-batch-interval=1h".into(),
             "--backend-batch-limit=1000000".into(),
         ],
-        ..Options::default()
+        ..TestEtcdOptions::default()
     };
-    let mut members = Server::start_cluster(binaries, &options, 3);
+    let mut members = TestEtcd::start_cluster(binaries, &options, 3);
     members.pop().unwrap().crash();
     let mut survivor = members.pop().unwrap();
     let mut other = members.pop().unwrap();
@@ -48,27 +48,38 @@ fn survivor(binaries: &Binaries) -> (Server, Vec<Vec<u8>>) {
     (survivor, confirmed)
 }
 
-fn data_dir(server: &Server) -> PathBuf {
+fn data_dir(server: &TestEtcd) -> PathBuf {
     server.db().ancestors().nth(3).unwrap().into()
 }
 
-fn collect(data_dir: &Path, etcd: &Path, scratch: &Path) -> Result<Survived, RestoreError> {
-    let survivor = Survivor::open(data_dir, None, Accepted::default(), &Silent)?;
-    survivor.collect(scratch, &|| Ok(etcd.into()), &Silent)
+fn open_and_replay(
+    data_dir: &Path,
+    etcd: &Path,
+    scratch: &Path,
+) -> Result<ReplayedDatabase, RestoreError> {
+    let survivor =
+        SurvivingMember::open(data_dir, None, SourceCheckOptions::default(), &NoopMonitor)?;
+    survivor.replay_wal_tail(scratch, &|| Ok(etcd.into()), &NoopMonitor)
 }
 
 fn changes(from: &Path, to: &Path) -> (Vec<ChangedKey>, u64) {
-    let difference = Difference::read(from, to, None, &Silent).unwrap();
+    let difference = KeyspaceDiff::read(from, to, None, &NoopMonitor).unwrap();
     let mut changed = Vec::new();
     let unchanged = difference
-        .each(&mut |key| changed.push(key), &Silent)
+        .for_each_change(&mut |key| changed.push(key), &NoopMonitor)
         .unwrap();
     (changed, unchanged)
 }
 
 #[rstest]
-fn all_that_was_confirmed_is_collected_from_the_disk_of_one_member(
-    #[values(Version(3, 4), Version(3, 5), Version(3, 6), Version(3, 7))] version: Version,
+fn replay_recovers_all_acknowledged_writes(
+    #[values(
+        EtcdMinorVersion(3, 4),
+        EtcdMinorVersion(3, 5),
+        EtcdMinorVersion(3, 6),
+        EtcdMinorVersion(3, 7)
+    )]
+    version: EtcdMinorVersion,
 ) {
     let Some(binaries) = require(version) else {
         return;
@@ -77,11 +88,11 @@ fn all_that_was_confirmed_is_collected_from_the_disk_of_one_member(
         test_support::requirement::skip("a network of its own for etcd needs root");
         return;
     }
-    let (server, confirmed) = survivor(&binaries);
+    let (server, confirmed) = crash_cluster(&binaries);
     let scratch = TempDir::new_in(server.dir()).unwrap();
     let before = std::fs::read(server.db()).unwrap();
     let replay = scratch.path().join("replay");
-    let survived = collect(&data_dir(&server), &binaries.etcd, &replay).unwrap();
+    let survived = open_and_replay(&data_dir(&server), &binaries.etcd, &replay).unwrap();
     println!("{survived:?}");
     assert!(
         survived.replayed_entries > 0,
@@ -104,8 +115,14 @@ fn all_that_was_confirmed_is_collected_from_the_disk_of_one_member(
 
 /// etcd checks permissions when it applies an entry, so a refused write is in the WAL too.
 #[rstest]
-fn a_replay_applies_users_and_refuses_what_etcd_refused(
-    #[values(Version(3, 4), Version(3, 5), Version(3, 6), Version(3, 7))] version: Version,
+fn replay_enforces_auth(
+    #[values(
+        EtcdMinorVersion(3, 4),
+        EtcdMinorVersion(3, 5),
+        EtcdMinorVersion(3, 6),
+        EtcdMinorVersion(3, 7)
+    )]
+    version: EtcdMinorVersion,
 ) {
     let Some(binaries) = require(version) else {
         return;
@@ -114,14 +131,14 @@ fn a_replay_applies_users_and_refuses_what_etcd_refused(
         test_support::requirement::skip("a network of its own for etcd needs root");
         return;
     }
-    let options = Options {
+    let options = TestEtcdOptions {
         flags: vec![
             "--backend-batch-interval=1h".into(),
             "--bcrypt-cost=4".into(),
         ],
-        ..Options::default()
+        ..TestEtcdOptions::default()
     };
-    let mut server = Server::start_with(&binaries, &options);
+    let mut server = TestEtcd::start_with(&binaries, &options);
     server.client().enable_auth("secret");
     let root = "--user=root:secret";
     server.etcdctl_ok(&[root, "user", "add", "guest:secret"]);
@@ -130,21 +147,21 @@ fn a_replay_applies_users_and_refuses_what_etcd_refused(
     server.etcdctl_ok(&[root, "put", "accepted", "value"]);
     server.crash();
     let scratch = server.dir().join("replay");
-    let survived = collect(&data_dir(&server), &binaries.etcd, &scratch).unwrap();
+    let survived = open_and_replay(&data_dir(&server), &binaries.etcd, &scratch).unwrap();
     assert!(survived.replayed_entries > 0);
     assert_eq!(survived.revision, 2);
 }
 
 #[test]
-fn a_log_that_cannot_be_replayed_is_refused_with_what_etcd_says() {
-    let Some(binaries) = require(Version(3, 6)) else {
+fn replay_reports_etcd_crash_and_corrupt_wal() {
+    let Some(binaries) = require(EtcdMinorVersion(3, 6)) else {
         return;
     };
     if !rustix::process::geteuid().is_root() {
         test_support::requirement::skip("a network of its own for etcd needs root");
         return;
     }
-    let (server, _) = survivor(&binaries);
+    let (server, _) = crash_cluster(&binaries);
     let scratch = TempDir::new_in(server.dir()).unwrap();
     let crashing = scratch.path().join("crashing");
     let script = "#!/bin/sh\necho 'panic: the cause' >&2; seq 100 >&2; exit 2\n";
@@ -153,7 +170,8 @@ fn a_log_that_cannot_be_replayed_is_refused_with_what_etcd_says() {
     let mut install = std::process::Command::new("install");
     let installed = install.arg(scratch.path().join("script")).arg(&crashing);
     assert!(installed.status().unwrap().success());
-    let error = collect(&data_dir(&server), &crashing, &scratch.path().join("one")).unwrap_err();
+    let error =
+        open_and_replay(&data_dir(&server), &crashing, &scratch.path().join("one")).unwrap_err();
     assert!(error.to_string().ends_with("panic: the cause"), "{error}");
     // Flip a bit in the middle of the WAL.
     let wal = data_dir(&server).join("member/wal");
@@ -167,7 +185,7 @@ fn a_log_that_cannot_be_replayed_is_refused_with_what_etcd_says() {
     let mut bytes = std::fs::read(&segment).unwrap();
     bytes[600] ^= 1;
     std::fs::write(&segment, bytes).unwrap();
-    let survived = collect(
+    let survived = open_and_replay(
         &data_dir(&server),
         &binaries.etcd,
         &scratch.path().join("two"),

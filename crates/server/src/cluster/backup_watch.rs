@@ -3,25 +3,25 @@
 //! A sidecar uses the last known spec while the API server is unavailable. The spec is cached next
 //! to the backups, so it survives a restart.
 
-use crate::cluster::credential::{Credential, SidecarDir};
+use crate::cluster::credential::{NodeCredential, SidecarDir};
 use crate::cluster::node_backup;
-use crate::plan::{ORIGIN, Plan, Settings};
+use crate::plan::{BackupPlan, DEFAULT_ORIGIN, ScheduleSettings};
 use crate::state::ServerState;
-use crate::state::inventory::has_come;
+use crate::state::inventory::has_passed;
 use crate::supervisor;
-use cluster_api::annotations::change_log::changes_without;
-use cluster_api::annotations::defragmentation::defragment_between;
-use cluster_api::annotations::snapshot_source::source;
-use cluster_api::annotations::tiered_retention::{KEEP_DAILY, KEEP_HOURLY, history};
+use cluster_api::annotations::change_log::excluded_key_prefixes;
+use cluster_api::annotations::defragmentation::parse_defrag_window;
+use cluster_api::annotations::snapshot_source::parse_source_annotation;
+use cluster_api::annotations::tiered_retention::{KEEP_DAILY, KEEP_HOURLY, parse_tiered_retention};
 use cluster_api::resources::{BackupSpec, REQUESTED_AT};
 use cluster_api::validation::validate;
-use cluster_client::watch::backup::{BackupChange, FollowedBackup, watch_backup};
-use disk::Disk;
+use cluster_client::watch::backup::{BackupChange, WatchedBackup, watch_backup};
+use disk::DiskWatchdog;
 use futures::StreamExt;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use kube::Client;
-use policy::retention::tiers::{History, Keep};
+use policy::retention::tiers::{RetentionConfig, TieredRetention};
 use policy::schedule::cron::Schedule;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,11 +33,11 @@ use tokio::task::JoinHandle;
 /// How often to check for a new credential file.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// How often to check whether the credential needs renewal.
-const RENEW_CHECK: Duration = Duration::from_secs(600);
+const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(600);
 /// The OOM kill priority, from -1000 (last) to 1000 (first). etcd's pod has -997.
 const OOM_SCORE_ADJ: &str = "900";
 
-fn no_backup(name: &str) -> String {
+fn waiting_for_backup_message(name: &str) -> String {
     format!("waiting to receive Backup/{name} from the API server")
 }
 
@@ -52,8 +52,8 @@ pub fn raise_oom_score() {
 }
 
 /// Spawns a task that needs a client. The task is restarted when the credential changes.
-pub(crate) type WithClient = Box<StartWithClient>;
-type StartWithClient = dyn Fn(Client) -> JoinHandle<()> + Send + Sync;
+pub(crate) type ClientTaskSpawner = Box<SpawnClientTask>;
+type SpawnClientTask = dyn Fn(Client) -> JoinHandle<()> + Send + Sync;
 
 /// Spawns the watch and status tasks, which run until the process exits. `also` is used only in a
 /// static pod, which has no other client.
@@ -61,18 +61,18 @@ pub(crate) fn start(
     follow_backup: Option<&str>,
     node: &str,
     state: &Arc<ServerState>,
-    plan: watch::Sender<Plan>,
+    plan: watch::Sender<BackupPlan>,
     requests: watch::Sender<u64>,
-    also: Option<WithClient>,
+    also: Option<ClientTaskSpawner>,
 ) {
     let watcher = BackupWatcher {
-        name: follow_backup.unwrap_or(ORIGIN).to_string(),
+        name: follow_backup.unwrap_or(DEFAULT_ORIGIN).to_string(),
         state: state.clone(),
         plan,
         requests,
         requested_at: None,
         reported: String::new(),
-        disk: Disk::default(),
+        disk: DiskWatchdog::default(),
     };
     let node = node.to_string();
     match follow_backup {
@@ -86,13 +86,13 @@ pub(crate) fn start(
         }
         None => {
             if let Some(client) = node_backup::in_cluster_client() {
-                report_status(client.clone(), &node, state);
+                spawn_status_reporter(client.clone(), &node, state);
                 supervisor::spawn("backup request watch", move || {
                     watcher.clone().follow_requests(client.clone())
                 });
             } else {
                 // The senders must live as long as the server.
-                tokio::spawn(watcher.keep());
+                tokio::spawn(watcher.keep_alive());
             }
         }
     }
@@ -101,22 +101,22 @@ pub(crate) fn start(
 /// The tasks that share one client. They are aborted on drop, so that restarting their owner after
 /// a panic does not duplicate them.
 #[derive(Default)]
-struct WithOneClient(Vec<JoinHandle<()>>);
+struct ClientTasks(Vec<JoinHandle<()>>);
 
-impl WithOneClient {
+impl ClientTasks {
     fn replace(&mut self, new: impl Iterator<Item = JoinHandle<()>>) {
-        *self = WithOneClient(new.collect());
+        *self = ClientTasks(new.collect());
     }
 }
 
-impl Drop for WithOneClient {
+impl Drop for ClientTasks {
     fn drop(&mut self) {
         self.0.iter().for_each(JoinHandle::abort);
     }
 }
 
 /// Spawns the task that updates the `NodeBackup`.
-fn report_status(client: Client, node: &str, state: &Arc<ServerState>) -> JoinHandle<()> {
+fn spawn_status_reporter(client: Client, node: &str, state: &Arc<ServerState>) -> JoinHandle<()> {
     let (node, state) = (node.to_string(), state.clone());
     supervisor::spawn("NodeBackup status updates", move || {
         node_backup::report_status(client.clone(), node.clone(), state.clone())
@@ -128,25 +128,25 @@ struct BackupWatcher {
     /// The name of the `Backup`.
     name: String,
     state: Arc<ServerState>,
-    plan: watch::Sender<Plan>,
+    plan: watch::Sender<BackupPlan>,
     requests: watch::Sender<u64>,
     /// The last request that was seen.
     requested_at: Option<String>,
     /// The last problem that was logged.
     reported: String,
     /// Runs I/O on the state directory, so that a hung disk cannot block health checks.
-    disk: Disk,
+    disk: DiskWatchdog,
 }
 
 /// The reason that a watch with one credential ended.
-enum Ended {
+enum WatchEnd {
     Renewed,
     /// An administrator replaced the credential, or the API server ended the watch.
     Other,
 }
 
 impl BackupWatcher {
-    async fn keep(self) {
+    async fn keep_alive(self) {
         std::future::pending::<()>().await;
     }
 
@@ -157,17 +157,17 @@ impl BackupWatcher {
             match change {
                 BackupChange::Is(backup) => {
                     self.reported.clear();
-                    self.follow_annotations(&backup).await;
+                    self.apply_annotations(&backup).await;
                 }
                 BackupChange::Gone => self.requested_at = None,
-                BackupChange::Failed(problem) => self.report(&format!(
+                BackupChange::Failed(problem) => self.warn_once(&format!(
                     "cannot watch Backup/{}: {problem}; scheduled backups continue, but \
                      backups requested by annotation will not run",
                     self.name
                 )),
             }
         }
-        self.keep().await;
+        self.keep_alive().await;
     }
 
     /// Follows the spec and annotations with the node's credential, for a server in a static pod.
@@ -175,9 +175,9 @@ impl BackupWatcher {
         mut self,
         dir: SidecarDir,
         node: String,
-        also: Option<Arc<StartWithClient>>,
+        also: Option<Arc<SpawnClientTask>>,
     ) {
-        let last_known = match self.on_disk(&dir, SidecarDir::last_known).await {
+        let last_known = match self.on_disk(&dir, SidecarDir::cached_spec).await {
             Ok(Ok(spec)) => spec,
             Ok(Err(problem)) | Err(problem) => {
                 tracing::warn!("{problem}");
@@ -187,22 +187,23 @@ impl BackupWatcher {
         if last_known.is_some() {
             tracing::info!("using the cached copy of Backup/{}", self.name);
         }
-        let annotations = self.on_disk(&dir, SidecarDir::last_known_history).await;
-        let known = history(&annotations.unwrap_or_default()).unwrap_or(History::DEFAULT);
+        let annotations = self.on_disk(&dir, SidecarDir::cached_retention_tiers).await;
+        let known = parse_tiered_retention(&annotations.unwrap_or_default())
+            .unwrap_or(TieredRetention::DEFAULT);
         self.apply(last_known.as_ref(), known);
-        let mut renewal = tokio::time::interval(RENEW_CHECK);
-        let mut with_client = WithOneClient::default();
+        let mut renewal = tokio::time::interval(RENEWAL_CHECK_INTERVAL);
+        let mut with_client = ClientTasks::default();
         loop {
             let read = self.on_disk(&dir, SidecarDir::credential).await;
             let (credential, client) = match read.and_then(|read| connect(read, &node)) {
                 Ok(connected) => connected,
                 Err(problem) => {
-                    self.report(&problem);
+                    self.warn_once(&problem);
                     tokio::time::sleep(POLL_INTERVAL).await;
                     continue;
                 }
             };
-            let report = report_status(client.clone(), &node, &self.state);
+            let report = spawn_status_reporter(client.clone(), &node, &self.state);
             let also = also.as_ref().map(|also| also(client.clone()));
             with_client.replace([report].into_iter().chain(also));
             let ended = self
@@ -210,7 +211,7 @@ impl BackupWatcher {
                 .await;
             // After a renewal, wait a full interval so that short-lived tokens do not cause a busy
             // loop.
-            if matches!(ended, Ended::Other) {
+            if matches!(ended, WatchEnd::Other) {
                 renewal.reset_immediately();
             }
         }
@@ -220,10 +221,10 @@ impl BackupWatcher {
     async fn follow_until_renewed(
         &mut self,
         dir: &SidecarDir,
-        credential: &Credential,
+        credential: &NodeCredential,
         client: Client,
         renewal: &mut tokio::time::Interval,
-    ) -> Ended {
+    ) -> WatchEnd {
         let mut changes = watch_backup(client.clone(), &self.name).boxed();
         let mut look_again = tokio::time::interval(POLL_INTERVAL);
         loop {
@@ -231,36 +232,36 @@ impl BackupWatcher {
                 change = changes.next() => match change {
                     None => {
                         tokio::time::sleep(POLL_INTERVAL).await;
-                        return Ended::Other;
+                        return WatchEnd::Other;
                     }
                     Some(BackupChange::Is(backup)) => {
                         self.reported.clear();
                         // Cache only valid settings.
-                        let wanted = history(&backup.annotations);
+                        let wanted = parse_tiered_retention(&backup.annotations);
                         let history = wanted.clone().unwrap_or_else(|problem| {
-                            self.report(&format!("{problem}; keeping the current hourly and daily retention settings"));
-                            self.current_history()
+                            self.warn_once(&format!("{problem}; keeping the current hourly and daily retention settings"));
+                            self.current_retention_tiers()
                         });
                         if self.apply(Some(&backup.spec), history) {
-                            self.store(dir, Some(backup.spec.clone())).await;
+                            self.cache_spec(dir, Some(backup.spec.clone())).await;
                         }
                         if wanted.is_ok() {
-                            self.store_history(dir, &backup.annotations).await;
+                            self.cache_retention_tiers(dir, &backup.annotations).await;
                         }
-                        self.follow_annotations(&backup).await;
+                        self.apply_annotations(&backup).await;
                     }
                     Some(BackupChange::Gone) => {
                         self.reported.clear();
                         self.requested_at = None;
-                        self.apply(None, History::DEFAULT);
-                        self.store(dir, None).await;
+                        self.apply(None, TieredRetention::DEFAULT);
+                        self.cache_spec(dir, None).await;
                     }
                     Some(BackupChange::Failed(problem)) => {
                         let problem = format!(
                             "cannot watch Backup/{}: {problem}; using its last known state",
                             self.name
                         );
-                        self.report(&problem);
+                        self.warn_once(&problem);
                     }
                 },
                 _ = renewal.tick() => {
@@ -271,7 +272,7 @@ impl BackupWatcher {
                         Ok(new) => match self.on_disk(dir, move |dir| dir.store_credential(&new)).await {
                             Ok(Ok(())) => {
                                 tracing::info!("renewed this node's credential");
-                                return Ended::Renewed;
+                                return WatchEnd::Renewed;
                             }
                             Ok(Err(error)) => tracing::warn!("cannot save the renewed credential: {error}"),
                             Err(problem) => tracing::warn!("cannot save the renewed credential: {problem}"),
@@ -283,7 +284,7 @@ impl BackupWatcher {
                 _ = look_again.tick() => {
                     let read = self.on_disk(dir, SidecarDir::credential).await;
                     if read.is_ok_and(|read| read.is_ok_and(|now| now != *credential)) {
-                        return Ended::Other;
+                        return WatchEnd::Other;
                     }
                 }
             }
@@ -291,15 +292,15 @@ impl BackupWatcher {
     }
 
     /// Logs a problem once.
-    fn report(&mut self, problem: &str) {
+    fn warn_once(&mut self, problem: &str) {
         if self.reported != problem {
             tracing::warn!("{problem}");
             self.reported = problem.into();
         }
     }
 
-    async fn store(&self, dir: &SidecarDir, spec: Option<BackupSpec>) {
-        let storing = move |dir: &SidecarDir| dir.store_last_known(spec.as_ref());
+    async fn cache_spec(&self, dir: &SidecarDir, spec: Option<BackupSpec>) {
+        let storing = move |dir: &SidecarDir| dir.store_spec(spec.as_ref());
         let stored = self.on_disk(dir, storing).await;
         if let Err(problem) = stored.and_then(|stored| stored.map_err(|error| error.to_string())) {
             tracing::warn!("cannot cache Backup/{} on disk: {problem}", self.name);
@@ -307,16 +308,20 @@ impl BackupWatcher {
     }
 
     /// Returns the tiered retention settings in effect.
-    fn current_history(&self) -> History {
+    fn current_retention_tiers(&self) -> TieredRetention {
         let plan = self.plan.borrow();
         plan.settings()
-            .map_or(History::DEFAULT, |settings| settings.keep.history)
+            .map_or(TieredRetention::DEFAULT, |settings| settings.keep.history)
     }
 
-    async fn store_history(&self, dir: &SidecarDir, annotations: &BTreeMap<String, String>) {
+    async fn cache_retention_tiers(
+        &self,
+        dir: &SidecarDir,
+        annotations: &BTreeMap<String, String>,
+    ) {
         let mut own = annotations.clone();
         own.retain(|key, _| [KEEP_HOURLY, KEEP_DAILY].contains(&key.as_str()));
-        let storing = move |dir: &SidecarDir| dir.store_history(&own);
+        let storing = move |dir: &SidecarDir| dir.store_retention_tiers(&own);
         let stored = self.on_disk(dir, storing).await;
         if let Err(problem) = stored.and_then(|stored| stored.map_err(|error| error.to_string())) {
             tracing::warn!("cannot save the hourly and daily retention settings: {problem}");
@@ -338,25 +343,25 @@ impl BackupWatcher {
 
     /// Applies `spec` and returns whether it is valid. An invalid spec leaves the current settings
     /// in place; if there are none, the server reports why it takes no backups.
-    fn apply(&mut self, spec: Option<&BackupSpec>, history: History) -> bool {
+    fn apply(&mut self, spec: Option<&BackupSpec>, history: TieredRetention) -> bool {
         let mut is_valid = true;
         let plan = match spec {
-            None => Plan::Off(no_backup(&self.name)),
-            Some(spec) => match settings(&self.name, spec, history) {
-                Ok(settings) => Plan::On(settings),
+            None => BackupPlan::Off(waiting_for_backup_message(&self.name)),
+            Some(spec) => match settings_from_spec(&self.name, spec, history) {
+                Ok(settings) => BackupPlan::On(settings),
                 Err(problem) => {
                     is_valid = false;
                     let problem = format!("Backup/{} is invalid: {problem}", self.name);
                     if self.plan.borrow().settings().is_some() {
-                        self.report(&format!("{problem}; using the last valid configuration"));
+                        self.warn_once(&format!("{problem}; using the last valid configuration"));
                         return false;
                     }
-                    Plan::Off(problem)
+                    BackupPlan::Off(problem)
                 }
             },
         };
         self.plan.send_if_modified(|current| {
-            let is_new = !current.is_same(&plan);
+            let is_new = !current.is_equivalent(&plan);
             if is_new {
                 *current = plan;
             }
@@ -367,22 +372,24 @@ impl BackupWatcher {
 
     /// Applies the annotations that every server honors: change log exclusions, the defragmentation
     /// window, the snapshot source, and a backup request that is newer than the newest backup.
-    async fn follow_annotations(&mut self, backup: &FollowedBackup) {
-        match changes_without(&backup.annotations) {
-            Ok(prefixes) => self.state.leave_out_of_changes(prefixes),
-            Err(problem) => self.report(&format!(
+    async fn apply_annotations(&mut self, backup: &WatchedBackup) {
+        match excluded_key_prefixes(&backup.annotations) {
+            Ok(prefixes) => self.state.set_change_log_exclusions(prefixes),
+            Err(problem) => self.warn_once(&format!(
                 "{problem}; keeping the current change log exclusions"
             )),
         }
-        match defragment_between(&backup.annotations) {
+        match parse_defrag_window(&backup.annotations) {
             Ok(window) => self.state.defragment.set_window(window),
-            Err(problem) => self.report(&format!(
+            Err(problem) => self.warn_once(&format!(
                 "{problem}; keeping the current maintenance window"
             )),
         }
-        match source(&backup.annotations) {
+        match parse_source_annotation(&backup.annotations) {
             Ok(source) => self.state.source.send_modify(|old| *old = source),
-            Err(problem) => self.report(&format!("{problem}; keeping the current snapshot source")),
+            Err(problem) => {
+                self.warn_once(&format!("{problem}; keeping the current snapshot source"))
+            }
         }
         let requested_at = backup.annotations.get(REQUESTED_AT);
         if requested_at == self.requested_at.as_ref() {
@@ -394,7 +401,7 @@ impl BackupWatcher {
         };
         let Ok(requested) = text.parse::<Timestamp>() else {
             let short: String = text.chars().take(64).collect();
-            self.report(&format!(
+            self.warn_once(&format!(
                 "annotation {REQUESTED_AT} on Backup/{} has invalid value {short:?}: \
                  expected a timestamp such as {}",
                 self.name,
@@ -402,16 +409,16 @@ impl BackupWatcher {
             ));
             return;
         };
-        if !has_come(requested, Timestamp::now()) {
-            self.report(&format!(
+        if !has_passed(requested, Timestamp::now()) {
+            self.warn_once(&format!(
                 "ignoring annotation {REQUESTED_AT} on Backup/{}: {requested} is in the future",
                 self.name
             ));
             return;
         }
         // The first directory scan shows whether a backup already satisfies the request.
-        self.state.first_look().await;
-        let view = self.state.view(Timestamp::now());
+        self.state.wait_for_first_scan().await;
+        let view = self.state.status(Timestamp::now());
         let newest = view.kept.newest.as_ref().map(|record| record.started_at);
         if newest.is_none_or(|newest| newest < requested) {
             self.requests.send_modify(|number| *number += 1);
@@ -419,7 +426,10 @@ impl BackupWatcher {
     }
 }
 
-fn connect(read: Result<Credential, String>, node: &str) -> Result<(Credential, Client), String> {
+fn connect(
+    read: Result<NodeCredential, String>,
+    node: &str,
+) -> Result<(NodeCredential, Client), String> {
     let credential = read.map_err(|problem| {
         let command =
             ShellCommand::new("etcd-lifeboat sidecar-credential").option("--node-name", node);
@@ -429,15 +439,19 @@ fn connect(read: Result<Credential, String>, node: &str) -> Result<(Credential, 
     Ok((credential, client))
 }
 
-fn settings(name: &str, spec: &BackupSpec, history: History) -> Result<Settings, String> {
+fn settings_from_spec(
+    name: &str,
+    spec: &BackupSpec,
+    history: TieredRetention,
+) -> Result<ScheduleSettings, String> {
     let valid = validate(name, spec).map_err(|error| error.to_string())?;
     let schedule = Schedule::parse(&valid.schedule).map_err(|error| error.to_string())?;
     let zone = TimeZone::get(&valid.time_zone).map_err(|error| error.to_string())?;
-    Ok(Settings {
+    Ok(ScheduleSettings {
         schedule_text: valid.schedule,
         schedule,
         zone,
-        keep: Keep {
+        keep: RetentionConfig {
             policy: valid.policy,
             history,
         },

@@ -27,15 +27,15 @@ use std::time::Duration;
 use tokio::time::error::Elapsed;
 
 const DIRECTORY: &str = ".sidecar";
-const CREDENTIAL: &str = "credential.json";
-const LAST_KNOWN: &str = "backup.json";
-const HISTORY: &str = "history.json";
+const CREDENTIAL_FILE: &str = "credential.json";
+const SPEC_FILE: &str = "backup.json";
+const RETENTION_TIERS_FILE: &str = "history.json";
 const CREATE_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_BYTES: u64 = 1 << 20;
 /// The requested token lifetime. A node that is down for longer needs a new token created manually.
-const VALID: SignedDuration = SignedDuration::from_hours(30 * 24);
+const TOKEN_LIFETIME: SignedDuration = SignedDuration::from_hours(30 * 24);
 /// A token is renewed after 1/30 of its lifetime, which may be shorter than requested.
-const RENEWED_AFTER: i32 = 30;
+const RENEWAL_DIVISOR: i32 = 30;
 
 /// The state directory of a server in a static pod.
 #[derive(Debug, Clone)]
@@ -43,7 +43,7 @@ pub(crate) struct SidecarDir(PathBuf);
 
 /// A node-bound token and the details needed to connect to the API server.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Credential {
+pub struct NodeCredential {
     /// The URL of the API server.
     server: String,
     /// The name expected in the API server's certificate, if it differs from the URL's host.
@@ -67,10 +67,10 @@ impl SidecarDir {
     }
 
     fn credential_path(&self) -> PathBuf {
-        self.0.join(CREDENTIAL)
+        self.0.join(CREDENTIAL_FILE)
     }
 
-    pub(crate) fn credential(&self) -> Result<Credential, String> {
+    pub(crate) fn credential(&self) -> Result<NodeCredential, String> {
         let path = self.credential_path();
         let bytes = read_small(&path, MAX_BYTES)
             .map_err(|error| format!("cannot read credential file {}: {error}", path.display()))?;
@@ -83,13 +83,13 @@ impl SidecarDir {
         })
     }
 
-    pub(crate) fn store_credential(&self, credential: &Credential) -> io::Result<()> {
-        self.store(CREDENTIAL, &serde_json::to_vec_pretty(credential)?)
+    pub(crate) fn store_credential(&self, credential: &NodeCredential) -> io::Result<()> {
+        self.store(CREDENTIAL_FILE, &serde_json::to_vec_pretty(credential)?)
     }
 
     /// Returns the cached spec, if any.
-    pub(crate) fn last_known(&self) -> Result<Option<BackupSpec>, String> {
-        let path = self.0.join(LAST_KNOWN);
+    pub(crate) fn cached_spec(&self) -> Result<Option<BackupSpec>, String> {
+        let path = self.0.join(SPEC_FILE);
         let bytes = match read_small(&path, MAX_BYTES) {
             Ok(bytes) => bytes,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -110,18 +110,18 @@ impl SidecarDir {
     }
 
     /// Caches the spec if it has changed.
-    pub(crate) fn store_last_known(&self, spec: Option<&BackupSpec>) -> io::Result<()> {
+    pub(crate) fn store_spec(&self, spec: Option<&BackupSpec>) -> io::Result<()> {
         let json = serde_json::to_vec_pretty(&spec)?;
-        let known = read_small(&self.0.join(LAST_KNOWN), MAX_BYTES);
+        let known = read_small(&self.0.join(SPEC_FILE), MAX_BYTES);
         if known.is_ok_and(|known| known == json) {
             return Ok(());
         }
-        self.store(LAST_KNOWN, &json)
+        self.store(SPEC_FILE, &json)
     }
 
     /// Returns the cached tiered retention annotations, if any.
-    pub(crate) fn last_known_history(&self) -> BTreeMap<String, String> {
-        let read = read_small(&self.0.join(HISTORY), MAX_BYTES);
+    pub(crate) fn cached_retention_tiers(&self) -> BTreeMap<String, String> {
+        let read = read_small(&self.0.join(RETENTION_TIERS_FILE), MAX_BYTES);
         let known = read
             .ok()
             .and_then(|json| serde_json::from_slice(&json).ok());
@@ -129,11 +129,17 @@ impl SidecarDir {
     }
 
     /// Caches the tiered retention annotations if they have changed.
-    pub(crate) fn store_history(&self, annotations: &BTreeMap<String, String>) -> io::Result<()> {
-        if *annotations == self.last_known_history() {
+    pub(crate) fn store_retention_tiers(
+        &self,
+        annotations: &BTreeMap<String, String>,
+    ) -> io::Result<()> {
+        if *annotations == self.cached_retention_tiers() {
             Ok(())
         } else {
-            self.store(HISTORY, &serde_json::to_vec_pretty(annotations)?)
+            self.store(
+                RETENTION_TIERS_FILE,
+                &serde_json::to_vec_pretty(annotations)?,
+            )
         }
     }
 
@@ -149,7 +155,7 @@ impl SidecarDir {
 /// Kubernetes 1.29 and 1.30 need this feature gate, off by default, to bind a token to a Node
 /// (kubernetes: pkg/features/kube_features.go). The API server's error names the gate
 /// (pkg/registry/core/serviceaccount/storage/token.go).
-const NODE_BINDING: &str = "ServiceAccountTokenNodeBinding";
+const NODE_BINDING_GATE: &str = "ServiceAccountTokenNodeBinding";
 
 /// An error creating, storing or using a credential.
 #[derive(Debug, thiserror::Error)]
@@ -168,7 +174,7 @@ pub enum CredentialError {
     #[error(
         "this API server does not issue node-bound tokens, which the sidecar requires. \
          Upgrade to Kubernetes 1.31 or later, or start every API server with \
-         --feature-gates={NODE_BINDING}=true. Alternatively, run the backup server as a \
+         --feature-gates={NODE_BINDING_GATE}=true. Alternatively, run the backup server as a \
          DaemonSet, which does not need these tokens"
     )]
     NodeBindingDisabled,
@@ -190,21 +196,21 @@ pub enum CredentialError {
 
 fn token_error(namespace: &str, error: &kube::Error) -> CredentialError {
     let reason = api_error_message(error);
-    if reason.contains(NODE_BINDING) {
+    if reason.contains(NODE_BINDING_GATE) {
         return CredentialError::NodeBindingDisabled;
     }
     let namespace = namespace.into();
     CredentialError::TokenRefused { namespace, reason }
 }
 
-impl Credential {
+impl NodeCredential {
     /// Creates a node's credential with the permissions of `client`.
     pub async fn create(
         config: &Config,
         client: &Client,
         namespace: &str,
         node: &str,
-    ) -> Result<Credential, CredentialError> {
+    ) -> Result<NodeCredential, CredentialError> {
         let request = Self::request(config, client, namespace, node);
         tokio::time::timeout(CREATE_TIMEOUT, request).await?
     }
@@ -214,7 +220,7 @@ impl Credential {
         client: &Client,
         namespace: &str,
         node: &str,
-    ) -> Result<Credential, CredentialError> {
+    ) -> Result<NodeCredential, CredentialError> {
         let nodes: Api<Node> = Api::all(client.clone());
         let found = nodes.get_opt(node).await;
         let found = found.map_err(|error| CredentialError::ReadNode {
@@ -223,7 +229,7 @@ impl Credential {
         })?;
         let found = found.ok_or_else(|| CredentialError::NodeNotFound(node.into()))?;
         let authorities = config.root_cert.iter().flatten();
-        let new = Credential {
+        let new = NodeCredential {
             server: config.cluster_url.to_string(),
             tls_server_name: config.tls_server_name.clone(),
             certificate_authorities: authorities.cloned().map(ByteString).collect(),
@@ -264,16 +270,16 @@ impl Credential {
     /// Returns whether renewal is due, or the clock has been set back since the token was issued.
     pub(crate) fn needs_renewal(&self, now: Timestamp) -> bool {
         let valid = self.expires_at.duration_since(self.issued_at);
-        now < self.issued_at || now.duration_since(self.issued_at) >= valid / RENEWED_AFTER
+        now < self.issued_at || now.duration_since(self.issued_at) >= valid / RENEWAL_DIVISOR
     }
 
     /// Requests a new token for the same node.
-    pub(crate) async fn renew(&self, client: &Client) -> Result<Credential, CredentialError> {
+    pub(crate) async fn renew(&self, client: &Client) -> Result<NodeCredential, CredentialError> {
         let accounts: Api<ServiceAccount> = Api::namespaced(client.clone(), &self.namespace);
         let request = TokenRequest {
             spec: TokenRequestSpec {
                 audiences: Vec::new(),
-                expiration_seconds: Some(VALID.as_secs()),
+                expiration_seconds: Some(TOKEN_LIFETIME.as_secs()),
                 bound_object_ref: Some(BoundObjectReference {
                     api_version: Some("v1".into()),
                     kind: Some("Node".into()),
@@ -288,7 +294,7 @@ impl Credential {
             .await;
         let made = made.map_err(|error| token_error(&self.namespace, &error))?;
         let status = made.status.ok_or(CredentialError::NoToken)?;
-        Ok(Credential {
+        Ok(NodeCredential {
             token: status.token,
             issued_at: Timestamp::now(),
             expires_at: status.expiration_timestamp.0,
@@ -320,7 +326,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kubernetes_1_30_refuses_the_token_with_the_reason_and_the_way_out() {
+    fn disabled_feature_gate_error_suggests_upgrade() {
         let refused = kube::core::Status::failure(
             "cannot bind token to a Node object as the \"ServiceAccountTokenNodeBinding\" feature-gate is disabled",
             "BadRequest",
@@ -331,9 +337,9 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_renewed_early_also_if_the_api_server_gives_it_for_a_short_time() {
+    fn renewal_scales_with_token_lifetime() {
         let issued_at: Timestamp = "2026-11-27T12:00:00Z".parse().unwrap();
-        let of = |hours| Credential {
+        let of = |hours| NodeCredential {
             server: String::new(),
             tls_server_name: None,
             certificate_authorities: Vec::new(),

@@ -1,33 +1,33 @@
 //! Reports the server's state in its node's `NodeBackup`, and emits Events for failures and
 //! recoveries. Backups continue during an API server outage, and the status catches up afterward.
 
-use crate::plan::Plan;
+use crate::plan::BackupPlan;
 use crate::state::inventory::{MAX_LISTED_BACKUPS, RetainedBackup};
-use crate::state::{OtherEtcd, ServerState, ServerStatus};
+use crate::state::{AdditionalEtcdState, ServerState, ServerStatus};
 use cluster_api::conditions::StatusReason;
 use cluster_api::resources::{
-    Attempt, ChangeLogStatus, FormerClusterStatus, HistoryStatus, NODE_BACKUP_ENTRIES, NodeBackup,
-    NodeBackupEntry, NodeBackupStatus, NodeMember, OTHER_ETCD_ENTRIES, OffsiteCopy, OffsiteStatus,
-    OtherEtcdStatus, UpgradeStatus,
+    Attempt, ChangeLogStatus, FormerClusterStatus, HistoryStatus, MAX_NODE_BACKUP_ENTRIES,
+    MAX_OTHER_ETCD_ENTRIES, NodeBackup, NodeBackupEntry, NodeBackupStatus, NodeMember, OffsiteCopy,
+    OffsiteStatus, OtherEtcdStatus, UpgradeStatus,
 };
 use cluster_client::api_error_message;
 use cluster_client::names::SERVER_MANAGER;
-use cluster_client::status::events::Events;
+use cluster_client::status::events::EventPublisher;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ObjectReference;
 use kube::api::{Api, Patch, PatchParams};
 use kube::{Client, Config, Resource};
 use policy::failure_reason::Reason;
-use policy::metadata::V2_DATA;
+use policy::metadata::V2_DATA_NOTE;
 use policy::schedule::freshness::Freshness;
-use repository::directory::Entry;
+use repository::directory::RepositoryEntry;
 use serde_json::json;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 // The CRD does not allow more entries.
-const _: () = assert!(MAX_LISTED_BACKUPS <= NODE_BACKUP_ENTRIES);
+const _: () = assert!(MAX_LISTED_BACKUPS <= MAX_NODE_BACKUP_ENTRIES);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 const FIRST_RETRY: Duration = Duration::from_secs(1);
 const LONGEST_RETRY: Duration = Duration::from_secs(30);
@@ -47,26 +47,26 @@ pub(crate) fn in_cluster_client() -> Option<Client> {
 
 /// Keeps the `NodeBackup` up to date until the process exits.
 pub(crate) async fn report_status(client: Client, node: String, state: Arc<ServerState>) {
-    let mut writer = Writer {
+    let mut writer = NodeBackupWriter {
         api: Api::all(client.clone()),
-        events: Events::new(&client, SERVER_MANAGER, &node, "Backup"),
+        events: EventPublisher::new(&client, SERVER_MANAGER, &node, "Backup"),
         node,
         written: None,
         object: None,
         published_given_up: 0,
     };
-    let mut looks = state.repository_reads();
+    let mut looks = state.subscribe_to_scans();
     let mut retry = FIRST_RETRY;
     loop {
-        if !state.reports() {
+        if !state.is_active() {
             writer.written = None;
             if looks.changed().await.is_err() {
                 return;
             }
             continue;
         }
-        let status = status(&state);
-        let (given_up, news) = state.given_up();
+        let status = build_status(&state);
+        let (given_up, news) = state.deleted_for_space();
         let writing = async {
             writer.write(status).await?;
             writer.publish_removals(given_up, news).await;
@@ -96,9 +96,9 @@ pub(crate) async fn report_status(client: Client, node: String, state: Arc<Serve
     }
 }
 
-struct Writer {
+struct NodeBackupWriter {
     api: Api<NodeBackup>,
-    events: Events,
+    events: EventPublisher,
     node: String,
     /// The status that was last written to the API server.
     written: Option<NodeBackupStatus>,
@@ -108,7 +108,7 @@ struct Writer {
     published_given_up: u64,
 }
 
-impl Writer {
+impl NodeBackupWriter {
     /// Publishes an event for each backup that was removed for space since the last call.
     async fn publish_removals(&mut self, given_up: u64, news: VecDeque<String>) {
         let Some(object) = &self.object else {
@@ -166,13 +166,17 @@ impl Writer {
             StatusReason::OffsiteCopyRecovered,
         );
         for (news, (failed, recovered)) in [
-            (news(before, &status), of_backups),
-            (news_of_copies(before, &status), of_copies),
-            (news_of_lost(before, &status), of_lost),
+            (backup_event(before, &status), of_backups),
+            (upload_event(before, &status), of_copies),
+            (offsite_loss_event(before, &status), of_lost),
         ] {
             match news {
-                Some(News::Failed(note)) => self.events.warning(&object, failed, &note).await,
-                Some(News::Recovered(note)) => self.events.normal(&object, recovered, &note).await,
+                Some(StatusEvent::Failed(note)) => {
+                    self.events.warning(&object, failed, &note).await
+                }
+                Some(StatusEvent::Recovered(note)) => {
+                    self.events.normal(&object, recovered, &note).await
+                }
                 None => {}
             }
         }
@@ -198,13 +202,13 @@ fn is_current(written: &NodeBackupStatus, status: &NodeBackupStatus) -> bool {
 
 /// A change that is published as an event.
 #[derive(Debug, PartialEq, Eq)]
-enum News {
+enum StatusEvent {
     Failed(String),
     Recovered(String),
 }
 
 /// Compares two statuses and returns the change to publish.
-fn news(before: Option<&NodeBackupStatus>, now: &NodeBackupStatus) -> Option<News> {
+fn backup_event(before: Option<&NodeBackupStatus>, now: &NodeBackupStatus) -> Option<StatusEvent> {
     let failed = |status: &NodeBackupStatus| {
         let attempt = status
             .last_attempt
@@ -215,41 +219,44 @@ fn news(before: Option<&NodeBackupStatus>, now: &NodeBackupStatus) -> Option<New
     match (before.and_then(failed), failed(now)) {
         // Another failure for the same reason is not a change.
         (Some((before, _)), Some((reason, _))) if before == reason => None,
-        (_, Some((reason, message))) => Some(News::Failed(format!("{reason}: {message}"))),
+        (_, Some((reason, message))) => Some(StatusEvent::Failed(format!("{reason}: {message}"))),
         (Some(_), None) => {
             let newest = now.last_verified.as_ref()?;
             let note = format!("backup {} completed and was verified", newest.name);
-            Some(News::Recovered(note))
+            Some(StatusEvent::Recovered(note))
         }
         (None, None) => None,
     }
 }
 
 /// Returns the event to publish when uploads start failing or recover.
-fn news_of_copies(before: Option<&NodeBackupStatus>, now: &NodeBackupStatus) -> Option<News> {
+fn upload_event(before: Option<&NodeBackupStatus>, now: &NodeBackupStatus) -> Option<StatusEvent> {
     let problem = |status: &NodeBackupStatus| status.offsite.clone()?.problem;
     let copies = now.offsite.as_ref()?;
     match (before.and_then(problem), &copies.problem) {
         // The message may contain a time or a count, so a different text is not a new failure.
         (Some(_), Some(_)) | (None, None) => None,
-        (None, Some(problem)) => Some(News::Failed(problem.clone())),
+        (None, Some(problem)) => Some(StatusEvent::Failed(problem.clone())),
         (Some(_), None) => {
             let newest = copies.last_copied.as_ref()?;
             let note = format!("backup {} was uploaded to {}", newest.name, copies.url);
-            Some(News::Recovered(note))
+            Some(StatusEvent::Recovered(note))
         }
     }
 }
 
 /// Returns the event to publish when off-site backups are lost. There is no recovery event.
-fn news_of_lost(before: Option<&NodeBackupStatus>, now: &NodeBackupStatus) -> Option<News> {
+fn offsite_loss_event(
+    before: Option<&NodeBackupStatus>,
+    now: &NodeBackupStatus,
+) -> Option<StatusEvent> {
     let lost = |status: &NodeBackupStatus| status.offsite.clone()?.lost;
     let is_new = before.and_then(lost).is_none();
-    Some(News::Failed(lost(now)?)).filter(|_| is_new)
+    Some(StatusEvent::Failed(lost(now)?)).filter(|_| is_new)
 }
 
-fn status(state: &ServerState) -> NodeBackupStatus {
-    let view = state.view(Timestamp::now());
+fn build_status(state: &ServerState) -> NodeBackupStatus {
+    let view = state.status(Timestamp::now());
     let kept: u64 = view.kept.lineages.values().sum();
     let settings = view.plan.settings();
     NodeBackupStatus {
@@ -259,78 +266,78 @@ fn status(state: &ServerState) -> NodeBackupStatus {
             .and_then(|set| set.zone.iana_name())
             .unwrap_or("UTC")
             .into(),
-        member: member(&view),
-        last_verified: view.kept.entries.first().map(entry),
-        last_attempt: attempt(&view),
-        problem: problem(&view),
+        member: member_role(&view),
+        last_verified: view.kept.entries.first().map(to_backup_entry),
+        last_attempt: last_attempt_status(&view),
+        problem: most_urgent_problem(&view),
         next_due: view.next_due.map(|due| due.to_string()),
-        kept: signed(kept),
-        history: history(&view),
-        change_log: change_log(&view),
-        unreadable: signed(view.kept.unreadable.len() as u64),
-        backups: view.kept.listed().map(entry).collect(),
+        kept: saturating_i64(kept),
+        history: tiered_retention_status(&view),
+        change_log: change_log_status(&view),
+        unreadable: saturating_i64(view.kept.unreadable.len() as u64),
+        backups: view.kept.listed().map(to_backup_entry).collect(),
         // Another process reports the volume's status.
         volume: None,
-        offsite: offsite(&view),
+        offsite: offsite_status(&view),
         next_upgrade: next_upgrade(&view),
-        former_clusters: former_clusters(&view),
+        former_clusters: previous_cluster_statuses(&view),
         other_etcds: view
             .others
             .iter()
-            .take(OTHER_ETCD_ENTRIES)
-            .map(other_etcd)
+            .take(MAX_OTHER_ETCD_ENTRIES)
+            .map(other_etcd_status)
             .collect(),
     }
 }
 
-fn offsite(view: &ServerStatus) -> Option<OffsiteStatus> {
+fn offsite_status(view: &ServerStatus) -> Option<OffsiteStatus> {
     let (offsite, stale_at) = view.offsite.as_ref()?;
     let last_copied = offsite.last.as_ref().map(|last| OffsiteCopy {
         name: last.name.clone(),
         revision: last.revision,
-        copied_at: to_the_second(last.copied_at),
-        expires_at: to_the_second(last.expires_at),
-        sent_bytes: last.sent_bytes.map(signed),
+        copied_at: format_timestamp(last.copied_at),
+        expires_at: format_timestamp(last.expires_at),
+        sent_bytes: last.sent_bytes.map(saturating_i64),
         lineage: last.lineage.clone(),
     });
     Some(OffsiteStatus {
-        url: short(offsite.place.clone()),
+        url: truncate_message(offsite.place.clone()),
         last_copied,
-        stale_at: stale_at.map(to_the_second),
+        stale_at: stale_at.map(format_timestamp),
         signer: offsite.signer.clone(),
-        decrypted_at: offsite.decrypted_at.map(to_the_second),
-        listed_at: offsite.checked.listed_at.map(to_the_second),
-        read_at: offsite.checked.read_at.map(to_the_second),
-        lost: offsite.checked.problem.clone().map(short),
-        other_server: offsite.checked.other_server.clone().map(short),
-        problem: offsite.problem.clone().map(short),
+        decrypted_at: offsite.decrypted_at.map(format_timestamp),
+        listed_at: offsite.checked.listed_at.map(format_timestamp),
+        read_at: offsite.checked.read_at.map(format_timestamp),
+        lost: offsite.checked.problem.clone().map(truncate_message),
+        other_server: offsite.checked.other_server.clone().map(truncate_message),
+        problem: offsite.problem.clone().map(truncate_message),
     })
 }
 
-fn history(view: &ServerStatus) -> Option<HistoryStatus> {
-    let off = view.history_off();
+fn tiered_retention_status(view: &ServerStatus) -> Option<HistoryStatus> {
+    let off = view.tiers_inactive_reason();
     (view.kept.history > 0 || off.is_some()).then(|| HistoryStatus {
-        kept: signed(view.kept.history),
-        oldest: view.kept.oldest_history.map(to_the_second),
+        kept: saturating_i64(view.kept.history),
+        oldest: view.kept.oldest_history.map(format_timestamp),
         not_kept_because: off.map(String::from),
     })
 }
 
-fn change_log(view: &ServerStatus) -> Option<ChangeLogStatus> {
+fn change_log_status(view: &ServerStatus) -> Option<ChangeLogStatus> {
     let (reach, problem) = (view.kept.changes, view.change_log_problem.clone());
     (reach.is_some() || problem.is_some()).then(|| ChangeLogStatus {
-        since: reach.map(|reach| to_the_second(reach.since)),
-        until: reach.map(|reach| to_the_second(reach.until)),
-        gaps: reach.map_or(0, |reach| signed(reach.gaps)),
-        problem: problem.map(short),
+        since: reach.map(|reach| format_timestamp(reach.since)),
+        until: reach.map(|reach| format_timestamp(reach.until)),
+        gaps: reach.map_or(0, |reach| saturating_i64(reach.gaps)),
+        problem: problem.map(truncate_message),
     })
 }
 
-fn other_etcd(etcd: &OtherEtcd) -> OtherEtcdStatus {
+fn other_etcd_status(etcd: &AdditionalEtcdState) -> OtherEtcdStatus {
     OtherEtcdStatus {
         name: etcd.name.clone(),
-        last_verified: etcd.newest.as_ref().map(entry),
-        kept: signed(etcd.kept),
+        last_verified: etcd.newest.as_ref().map(to_backup_entry),
+        kept: saturating_i64(etcd.kept),
         // An instance without backups is stale after its first failure, because the main instance
         // has been backed up by then.
         stale: match etcd.freshness {
@@ -338,12 +345,12 @@ fn other_etcd(etcd: &OtherEtcd) -> OtherEtcdStatus {
             Some(_) => etcd.newest.is_none() && etcd.problem.is_some(),
             None => false,
         },
-        problem: etcd.problem.clone().map(short),
+        problem: etcd.problem.clone().map(truncate_message),
     }
 }
 
 /// Infers the role of the node's etcd member from the last backup run.
-fn member(view: &ServerStatus) -> NodeMember {
+fn member_role(view: &ServerStatus) -> NodeMember {
     match view.attempts.reason {
         Some(Reason::Learner) => NodeMember::Learner,
         Some(Reason::NoEtcd) => NodeMember::None,
@@ -352,23 +359,23 @@ fn member(view: &ServerStatus) -> NodeMember {
     }
 }
 
-fn attempt(view: &ServerStatus) -> Option<Attempt> {
+fn last_attempt_status(view: &ServerStatus) -> Option<Attempt> {
     let attempts = &view.attempts;
     Some(Attempt {
-        started_at: to_the_second(attempts.last_ended?),
+        started_at: format_timestamp(attempts.last_ended?),
         succeeded: attempts.problem.is_none(),
         reason: attempts.reason.map_or("", Reason::name).into(),
-        message: short(attempts.problem.clone().unwrap_or_default()),
-        consecutive_failures: signed(attempts.consecutive_failures),
+        message: truncate_message(attempts.problem.clone().unwrap_or_default()),
+        consecutive_failures: saturating_i64(attempts.consecutive_failures),
     })
 }
 
 /// The limit set by the CRD.
-const FORMER_CLUSTERS: usize = 8;
+const MAX_PREVIOUS_CLUSTERS: usize = 8;
 
 /// Returns the notice of a recent reset or restore, which ranks below actual failures.
 fn cluster_changed(view: &ServerStatus) -> Option<String> {
-    let former = view.kept.cluster_changed(Timestamp::now())?;
+    let former = view.kept.recent_previous_cluster(Timestamp::now())?;
     Some(format!(
         "etcd was reset or restored. If this was unintended, run `etcd-lifeboat cluster-restore` \
          on this node to see your recovery options. The last backup taken before the reset or \
@@ -377,38 +384,38 @@ fn cluster_changed(view: &ServerStatus) -> Option<String> {
     ))
 }
 
-fn former_clusters(view: &ServerStatus) -> Vec<FormerClusterStatus> {
-    let former = view.kept.former.iter().take(FORMER_CLUSTERS);
+fn previous_cluster_statuses(view: &ServerStatus) -> Vec<FormerClusterStatus> {
+    let former = view.kept.former.iter().take(MAX_PREVIOUS_CLUSTERS);
     let former = former.map(|former| FormerClusterStatus {
         newest_backup: former.backup.clone(),
-        description: short(former.life.clone()),
-        ended_at: to_the_second(former.ended),
+        description: truncate_message(former.life.clone()),
+        ended_at: format_timestamp(former.ended),
     });
     former.collect()
 }
 
-fn problem(view: &ServerStatus) -> Option<String> {
-    if let Plan::Off(why) = &view.plan {
-        return Some(short(why.clone()));
+fn most_urgent_problem(view: &ServerStatus) -> Option<String> {
+    if let BackupPlan::Off(why) = &view.plan {
+        return Some(truncate_message(why.clone()));
     }
     // Any other problem is a consequence of the unfinished restore.
     if let Some(waits) = &view.kept.waits {
-        return Some(short(waits.clone()));
+        return Some(truncate_message(waits.clone()));
     }
     let kept = view.kept.problem.clone();
     kept.or(view.attempts.problem.clone())
         .or_else(|| not_restorable_problem(view))
         // This explains why etcd remains nearly full, so it precedes the space warning.
         .or_else(|| view.defragmentation.problem.clone())
-        .or_else(|| view.space_warning())
+        .or_else(|| view.quota_warning())
         .or(view.kept.in_memory.clone())
         .or_else(|| other_etcd_problem(view))
         .or_else(|| archive_problem(view))
-        .or_else(|| copies_problem(view))
+        .or_else(|| upload_problem(view))
         .or_else(|| unreadable_problem(view))
         .or_else(|| cluster_changed(view))
-        .or_else(|| lasting_problem(view))
-        .map(short)
+        .or_else(|| long_lived_problem(view))
+        .map(truncate_message)
 }
 
 fn other_etcd_problem(view: &ServerStatus) -> Option<String> {
@@ -419,12 +426,12 @@ fn other_etcd_problem(view: &ServerStatus) -> Option<String> {
     failing.next().or_else(|| {
         let newest = view.kept.newest.as_ref()?;
         let mut others = newest.not_backed_up.iter();
-        others.find(|what| *what != V2_DATA).cloned()
+        others.find(|what| *what != V2_DATA_NOTE).cloned()
     })
 }
 
 /// Returns a problem that can last for weeks. It ranks last so that it hides no other.
-fn lasting_problem(view: &ServerStatus) -> Option<String> {
+fn long_lived_problem(view: &ServerStatus) -> Option<String> {
     let found = view.next_upgrade.as_ref();
     let wrong_token = found.and_then(|found| found.wrong_token.clone());
     wrong_token.or_else(|| {
@@ -433,7 +440,7 @@ fn lasting_problem(view: &ServerStatus) -> Option<String> {
     })
 }
 
-fn copies_problem(view: &ServerStatus) -> Option<String> {
+fn upload_problem(view: &ServerStatus) -> Option<String> {
     let (offsite, _) = view.offsite.as_ref()?;
     let problem = offsite.problem.as_ref()?;
     Some(format!("off-site upload failed: {problem}"))
@@ -443,8 +450,13 @@ fn next_upgrade(view: &ServerStatus) -> Option<UpgradeStatus> {
     let found = view.next_upgrade.as_ref()?;
     Some(UpgradeStatus {
         to: found.to.clone(),
-        blocked_by: found.blocked_by.iter().cloned().map(short).collect(),
-        checked_at: to_the_second(found.checked_at),
+        blocked_by: found
+            .blocked_by
+            .iter()
+            .cloned()
+            .map(truncate_message)
+            .collect(),
+        checked_at: format_timestamp(found.checked_at),
     })
 }
 
@@ -474,7 +486,7 @@ fn unreadable_problem(view: &ServerStatus) -> Option<String> {
 }
 
 /// Truncates a string to bound the size of the `NodeBackup`.
-fn short(text: String) -> String {
+fn truncate_message(text: String) -> String {
     const MAX_CHARS: usize = 1024;
     if text.chars().count() <= MAX_CHARS {
         return text;
@@ -483,22 +495,23 @@ fn short(text: String) -> String {
 }
 
 /// Returns the newest verified backups as `NodeBackup` entries, and the total number verified.
-pub(crate) fn newest_entries(entries: &[Entry]) -> (Vec<NodeBackupEntry>, i64) {
+pub(crate) fn newest_entries(entries: &[RepositoryEntry]) -> (Vec<NodeBackupEntry>, i64) {
     let proven = || {
-        let proven = |entry: &&Entry| entry.candidate().is_some_and(|found| found.verified);
+        let proven =
+            |entry: &&RepositoryEntry| entry.candidate().is_some_and(|found| found.verified);
         entries.iter().filter(proven)
     };
-    let newest = proven().take(NODE_BACKUP_ENTRIES).filter_map(|found| {
-        Some(entry(&RetainedBackup {
+    let newest = proven().take(MAX_NODE_BACKUP_ENTRIES).filter_map(|found| {
+        Some(to_backup_entry(&RetainedBackup {
             name: found.name.clone(),
             held: found.held,
-            record: found.record()?.clone(),
+            record: found.metadata()?.clone(),
         }))
     });
-    (newest.collect(), signed(proven().count() as u64))
+    (newest.collect(), saturating_i64(proven().count() as u64))
 }
 
-fn entry(kept: &RetainedBackup) -> NodeBackupEntry {
+fn to_backup_entry(kept: &RetainedBackup) -> NodeBackupEntry {
     // Metadata comes from disk, so its strings can have any length.
     const MAX_CHARS: usize = 253;
     let short = |text: &str| text.chars().take(MAX_CHARS).collect::<String>();
@@ -507,10 +520,10 @@ fn entry(kept: &RetainedBackup) -> NodeBackupEntry {
     NodeBackupEntry {
         name: kept.name.clone(),
         origin: short(&record.origin),
-        finished_at: to_the_second(record.finished_at),
+        finished_at: format_timestamp(record.finished_at),
         revision: record.snapshot.revision,
-        keys: signed(record.snapshot.total_keys),
-        size_bytes: signed(record.snapshot.size_bytes),
+        keys: saturating_i64(record.snapshot.total_keys),
+        size_bytes: saturating_i64(record.snapshot.size_bytes),
         cluster_id: short(&record.member.cluster_id),
         verified: record
             .verified
@@ -518,18 +531,18 @@ fn entry(kept: &RetainedBackup) -> NodeBackupEntry {
             .take(8)
             .map(|level| short(level.name()))
             .collect(),
-        sequence: signed(record.sequence),
+        sequence: saturating_i64(record.sequence),
         sha256: record.sha256.get(&snapshot).map(|sha256| short(sha256)),
         held: kept.held,
     }
 }
 
 /// Formats a time as Kubernetes does.
-fn to_the_second(time: Timestamp) -> String {
+fn format_timestamp(time: Timestamp) -> String {
     time.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 
-fn signed(number: u64) -> i64 {
+fn saturating_i64(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }
 
@@ -553,7 +566,7 @@ mod tests {
     }
 
     #[test]
-    fn copies_that_the_store_has_lost_are_an_event_once() {
+    fn offsite_loss_is_published_once() {
         let with = |lost: Option<&str>| NodeBackupStatus {
             offsite: Some(OffsiteStatus {
                 lost: lost.map(String::from),
@@ -562,27 +575,30 @@ mod tests {
             ..NodeBackupStatus::default()
         };
         let (well, lost) = (with(None), with(Some("2 backups are not restorable")));
-        let news = News::Failed("2 backups are not restorable".into());
-        assert_eq!(news_of_lost(Some(&well), &lost), Some(news));
-        assert_eq!(news_of_lost(Some(&lost), &lost), None);
-        assert_eq!(news_of_lost(Some(&lost), &well), None);
+        let news = StatusEvent::Failed("2 backups are not restorable".into());
+        assert_eq!(offsite_loss_event(Some(&well), &lost), Some(news));
+        assert_eq!(offsite_loss_event(Some(&lost), &lost), None);
+        assert_eq!(offsite_loss_event(Some(&lost), &well), None);
     }
 
     #[test]
-    fn a_failure_is_an_event_once_and_so_is_its_end() {
+    fn failure_and_recovery_are_published_once() {
         let (well, member, disk) = (
             after(None),
             after(Some("member")),
             after(Some("insufficient-space")),
         );
-        let failed = |message: &str| Some(News::Failed(message.into()));
-        assert_eq!(news(None, &well), None);
-        assert_eq!(news(None, &member), failed("member: "));
-        assert_eq!(news(Some(&member), &member), None);
-        assert_eq!(news(Some(&member), &disk), failed("insufficient-space: "));
-        let over = Some(News::Recovered(
+        let failed = |message: &str| Some(StatusEvent::Failed(message.into()));
+        assert_eq!(backup_event(None, &well), None);
+        assert_eq!(backup_event(None, &member), failed("member: "));
+        assert_eq!(backup_event(Some(&member), &member), None);
+        assert_eq!(
+            backup_event(Some(&member), &disk),
+            failed("insufficient-space: ")
+        );
+        let over = Some(StatusEvent::Recovered(
             "backup newest completed and was verified".into(),
         ));
-        assert_eq!(news(Some(&disk), &well), over);
+        assert_eq!(backup_event(Some(&disk), &well), over);
     }
 }

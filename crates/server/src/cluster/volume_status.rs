@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
-const TRY_AGAIN: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// How often an unchanged status is rewritten to show that the server is alive.
-const SIGN_OF_LIFE: Duration = Duration::from_secs(120);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(120);
 
 /// Writes each status change until the process exits.
 pub(crate) async fn report_status(
@@ -29,7 +29,7 @@ pub(crate) async fn report_status(
                 checked_at: before.checked_at.clone(),
                 ..status.clone()
             };
-            same == *before && at.elapsed() < SIGN_OF_LIFE
+            same == *before && at.elapsed() < HEARTBEAT_INTERVAL
         });
         if is_old {
             continue;
@@ -56,6 +56,6 @@ pub(crate) async fn report_status(
             "cannot report the volume status to NodeBackup/{node}: {problem}; this does not \
              affect the backups themselves"
         );
-        tokio::time::sleep(TRY_AGAIN).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }

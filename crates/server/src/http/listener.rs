@@ -23,20 +23,20 @@ use tokio::sync::Semaphore;
 pub(crate) trait Endpoints: Send + Sync + 'static {
     fn metrics(&self) -> Result<String, fmt::Error>;
     /// Returns why the process is not ready, or `None` if it is ready.
-    fn not_ready(&self) -> Option<String>;
+    fn not_ready_reason(&self) -> Option<String>;
 }
 
 /// Keeps clients from using up the file descriptors that backups need.
-const CONNECTIONS: usize = 16;
-const CONNECTION_LASTS: Duration = Duration::from_secs(60);
-const LISTEN_AGAIN: Duration = Duration::from_secs(60);
+const MAX_CONNECTIONS: usize = 16;
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(60);
+const BIND_RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// Serves requests until the process exits.
 pub(crate) async fn serve(address: SocketAddr, answers: Arc<impl Endpoints>) {
     let listener = bind(address, "--listen").await;
     let listens_on = listener.local_addr().unwrap_or(address);
     tracing::info!("serving metrics on http://{listens_on}/metrics");
-    let connections = Arc::new(Semaphore::new(CONNECTIONS));
+    let connections = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     loop {
         let Ok(permit) = connections.clone().acquire_owned().await else {
             return;
@@ -52,14 +52,14 @@ pub(crate) async fn serve(address: SocketAddr, answers: Arc<impl Endpoints>) {
         let answers = answers.clone();
         tokio::spawn(async move {
             let answer = service_fn(|request| {
-                let response = answer(&request, &*answers);
+                let response = handle_request(&request, &*answers);
                 async { Ok::<_, Infallible>(response) }
             });
             let connection = http1::Builder::new()
                 .timer(TokioTimer::new())
                 .serve_connection(TokioIo::new(stream), answer);
             // An error affects only this client.
-            let _ = tokio::time::timeout(CONNECTION_LASTS, connection).await;
+            let _ = tokio::time::timeout(CONNECTION_TIMEOUT, connection).await;
             drop(permit);
         });
     }
@@ -75,7 +75,7 @@ pub(crate) async fn bind(address: SocketAddr, flag: &str) -> TcpListener {
                  retrying every minute. Use {flag} to choose a different address"
             ),
         }
-        tokio::time::sleep(LISTEN_AGAIN).await;
+        tokio::time::sleep(BIND_RETRY_DELAY).await;
     }
 }
 
@@ -83,7 +83,7 @@ pub(crate) async fn bind(address: SocketAddr, flag: &str) -> TcpListener {
 /// cluster, the kubelet sends its probes to the pod's IPv6 address.
 async fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     if address.ip() == Ipv4Addr::UNSPECIFIED
-        && let Ok(listener) = listen_everywhere(address.port())
+        && let Ok(listener) = listen_dual_stack(address.port())
     {
         return Ok(listener);
     }
@@ -91,7 +91,7 @@ async fn listen(address: SocketAddr) -> io::Result<TcpListener> {
 }
 
 /// Listens on all IPv4 and IPv6 addresses. Fails if the kernel does not support IPv6.
-fn listen_everywhere(port: u16) -> io::Result<TcpListener> {
+fn listen_dual_stack(port: u16) -> io::Result<TcpListener> {
     /// Matches tokio's default.
     const BACKLOG: i32 = 1024;
     let socket = Socket::new(Domain::IPV6, Type::STREAM, None)?;
@@ -103,21 +103,21 @@ fn listen_everywhere(port: u16) -> io::Result<TcpListener> {
     TcpListener::from_std(socket.into())
 }
 
-fn answer(request: &Request<Incoming>, answers: &impl Endpoints) -> Response<Full<Bytes>> {
+fn handle_request(request: &Request<Incoming>, answers: &impl Endpoints) -> Response<Full<Bytes>> {
     if !matches!(*request.method(), Method::GET | Method::HEAD) {
-        return text(
+        return text_response(
             StatusCode::METHOD_NOT_ALLOWED,
             "only GET and HEAD are allowed\n".into(),
         );
     }
     match request.uri().path() {
-        "/healthz" => text(StatusCode::OK, "ok\n".into()),
-        "/readyz" => match answers.not_ready() {
-            None => text(StatusCode::OK, "ok\n".into()),
-            Some(reason) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
+        "/healthz" => text_response(StatusCode::OK, "ok\n".into()),
+        "/readyz" => match answers.not_ready_reason() {
+            None => text_response(StatusCode::OK, "ok\n".into()),
+            Some(reason) => text_response(StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
         },
         "/metrics" => metrics(answers),
-        _ => text(
+        _ => text_response(
             StatusCode::NOT_FOUND,
             "not found: use /metrics, /healthz or /readyz\n".into(),
         ),
@@ -127,11 +127,11 @@ fn answer(request: &Request<Incoming>, answers: &impl Endpoints) -> Response<Ful
 pub(crate) fn metrics(answers: &impl Endpoints) -> Response<Full<Bytes>> {
     match answers.metrics() {
         Ok(metrics) => response(StatusCode::OK, openmetrics::MEDIA_TYPE, metrics),
-        Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")),
+        Err(error) => text_response(StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")),
     }
 }
 
-pub(crate) fn text(status: StatusCode, body: String) -> Response<Full<Bytes>> {
+pub(crate) fn text_response(status: StatusCode, body: String) -> Response<Full<Bytes>> {
     response(status, "text/plain; charset=utf-8", body)
 }
 
@@ -151,7 +151,7 @@ mod tests {
     use std::net::{IpAddr, TcpStream};
 
     #[test]
-    fn all_addresses_are_also_those_of_ipv6() {
+    fn unspecified_address_includes_ipv6() {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()

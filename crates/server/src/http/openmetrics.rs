@@ -10,7 +10,7 @@ use std::fmt;
 
 pub(crate) const MEDIA_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-pub(crate) fn text(view: impl Collector) -> Result<String, fmt::Error> {
+pub(crate) fn encode_text(view: impl Collector) -> Result<String, fmt::Error> {
     let mut registry = Registry::with_prefix("etcd_lifeboat");
     registry.register_collector(Box::new(view));
     let mut text = String::new();
@@ -19,15 +19,15 @@ pub(crate) fn text(view: impl Collector) -> Result<String, fmt::Error> {
 }
 
 /// Writes metrics in sequence. A gauge whose value is `None` is omitted.
-pub(crate) struct Metrics<'e>(DescriptorEncoder<'e>);
+pub(crate) struct MetricsWriter<'e>(DescriptorEncoder<'e>);
 
-impl<'e> Metrics<'e> {
+impl<'e> MetricsWriter<'e> {
     pub(crate) fn new(encoder: DescriptorEncoder<'e>) -> Self {
-        Metrics(encoder)
+        MetricsWriter(encoder)
     }
 }
 
-impl Metrics<'_> {
+impl MetricsWriter<'_> {
     pub(crate) fn family<M: EncodeMetric + TypedMetric>(
         &mut self,
         name: &str,

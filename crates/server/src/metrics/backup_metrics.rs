@@ -3,7 +3,7 @@
 //! Staleness is exported as a timestamp, not a boolean. Prometheus compares it with its own clock,
 //! so it also detects a hung server.
 
-use crate::http::openmetrics::{Metrics, flag, number, seconds};
+use crate::http::openmetrics::{MetricsWriter, flag, number, seconds};
 use crate::state::ServerStatus;
 use jiff::Timestamp;
 use policy::failure_reason::Reason;
@@ -14,14 +14,14 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use std::fmt;
 
-fn reasons() -> impl Iterator<Item = Reason> {
+fn failure_reasons() -> impl Iterator<Item = Reason> {
     let all = Reason::ALL.iter().copied();
     all.filter(|reason| *reason != Reason::Stopped)
 }
 
 impl Collector for ServerStatus {
     fn encode(&self, encoder: DescriptorEncoder) -> fmt::Result {
-        let mut out = Metrics::new(encoder);
+        let mut out = MetricsWriter::new(encoder);
         let version = [("version", env!("CARGO_PKG_VERSION"))];
         out.family(
             "build_info",
@@ -39,7 +39,7 @@ impl Collector for ServerStatus {
         self.encode_attempts(&mut out)?;
         self.encode_schedule(&mut out)?;
         self.encode_newest(&mut out)?;
-        self.encode_space(&mut out)?;
+        self.encode_quota(&mut out)?;
         self.defragmentation.encode(&mut out)?;
         self.encode_other_etcds(&mut out)?;
         self.encode_change_log(&mut out)?;
@@ -61,7 +61,7 @@ fn stale_at(freshness: Freshness) -> Option<f64> {
 }
 
 impl ServerStatus {
-    fn encode_attempts(&self, out: &mut Metrics<'_>) -> fmt::Result {
+    fn encode_attempts(&self, out: &mut MetricsWriter<'_>) -> fmt::Result {
         let attempts = &self.attempts;
         let failures = attempts.failures.values().sum::<u64>();
         out.family(
@@ -80,7 +80,7 @@ impl ServerStatus {
             "Total number of failed backup runs, by reason",
             // Export every reason from the start, because Prometheus sees no increase in a counter
             // whose first value is 1.
-            reasons().map(|reason| {
+            failure_reasons().map(|reason| {
                 let count = attempts.failures.get(&reason).copied().unwrap_or_default();
                 ([("reason", reason.name())], ConstCounter::new(count))
             }),
@@ -112,7 +112,7 @@ impl ServerStatus {
         matches!(reason, Some(Reason::NoEtcd | Reason::Learner)) && self.kept.newest.is_none()
     }
 
-    fn encode_schedule(&self, out: &mut Metrics<'_>) -> fmt::Result {
+    fn encode_schedule(&self, out: &mut MetricsWriter<'_>) -> fmt::Result {
         out.time(
             "next_due_timestamp_seconds",
             "Time of the next scheduled backup run",
@@ -129,7 +129,7 @@ impl ServerStatus {
         )
     }
 
-    fn encode_newest(&self, out: &mut Metrics<'_>) -> fmt::Result {
+    fn encode_newest(&self, out: &mut MetricsWriter<'_>) -> fmt::Result {
         out.time(
             "last_success_timestamp_seconds",
             "Completion time of the most recent backup taken by this server",
@@ -201,7 +201,7 @@ impl ServerStatus {
         )
     }
 
-    fn encode_other_etcds(&self, out: &mut Metrics<'_>) -> fmt::Result {
+    fn encode_other_etcds(&self, out: &mut MetricsWriter<'_>) -> fmt::Result {
         let etcds = || {
             self.others
                 .iter()
@@ -223,7 +223,7 @@ impl ServerStatus {
         )
     }
 
-    fn encode_change_log(&self, out: &mut Metrics<'_>) -> fmt::Result {
+    fn encode_change_log(&self, out: &mut MetricsWriter<'_>) -> fmt::Result {
         let changes = self.kept.changes.as_ref();
         out.time(
             "change_log_since_timestamp_seconds",
@@ -252,7 +252,7 @@ impl ServerStatus {
         )
     }
 
-    fn encode_repository(&self, out: &mut Metrics<'_>) -> fmt::Result {
+    fn encode_repository(&self, out: &mut MetricsWriter<'_>) -> fmt::Result {
         out.family(
             "backups",
             "Number of verified backups, by origin and cluster",
@@ -299,7 +299,11 @@ impl ServerStatus {
             "cluster_changed",
             "Whether etcd was reset or restored in the last 7 days and backups taken before \
              the reset or restore still exist",
-            flag(self.kept.cluster_changed(Timestamp::now()).is_some()),
+            flag(
+                self.kept
+                    .recent_previous_cluster(Timestamp::now())
+                    .is_some(),
+            ),
         )?;
         out.gauge(
             "history_backups",

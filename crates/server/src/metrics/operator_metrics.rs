@@ -1,9 +1,9 @@
 //! Encodes the operator's metrics, which `docs/reference/metrics.md` documents.
 
 use crate::http::listener::Endpoints;
-use crate::http::openmetrics::{self, Metrics, flag, number, seconds};
-use operator::options::Controllers;
-use operator::state::{OperatorState, SharedState};
+use crate::http::openmetrics::{self, MetricsWriter, flag, number, seconds};
+use operator::options::ControllerSet;
+use operator::state::{OperatorState, SharedOperatorState};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::counter::ConstCounter;
@@ -12,15 +12,15 @@ use std::fmt;
 use std::sync::Arc;
 
 /// Serves metrics and readiness from the controllers' latest state.
-pub(crate) struct OperatorMetrics(pub(crate) Arc<SharedState>);
+pub(crate) struct OperatorMetrics(pub(crate) Arc<SharedOperatorState>);
 
 impl Endpoints for OperatorMetrics {
     fn metrics(&self) -> Result<String, fmt::Error> {
-        openmetrics::text(ServerStatus(self.0.snapshot()))
+        openmetrics::encode_text(OperatorCollector(self.0.snapshot()))
     }
 
     // A replica that is waiting for the lease is ready.
-    fn not_ready(&self) -> Option<String> {
+    fn not_ready_reason(&self) -> Option<String> {
         let state = self.0.snapshot();
         let not_evaluated = state.leader && state.evaluates && state.evaluated_at.is_none();
         not_evaluated.then(|| {
@@ -30,16 +30,16 @@ impl Endpoints for OperatorMetrics {
 }
 
 #[derive(Debug)]
-struct ServerStatus(OperatorState);
+struct OperatorCollector(OperatorState);
 
 fn gauge(value: bool) -> ConstGauge<u64> {
     ConstGauge::new(u64::from(value))
 }
 
-impl Collector for ServerStatus {
+impl Collector for OperatorCollector {
     fn encode(&self, encoder: DescriptorEncoder) -> fmt::Result {
         let state = &self.0;
-        let mut out = Metrics::new(encoder);
+        let mut out = MetricsWriter::new(encoder);
         out.gauge(
             "operator_leader",
             "Whether this replica is the active operator",
@@ -58,7 +58,7 @@ impl Collector for ServerStatus {
             "operator_errors",
             "Total number of API server requests that were rejected or received no \
              response, by controller",
-            Controllers::NAMES.map(|name| {
+            ControllerSet::NAMES.map(|name| {
                 let count = state.errors.get(name).copied().unwrap_or_default();
                 ([("controller", name)], ConstCounter::new(count))
             }),

@@ -1,10 +1,10 @@
 //! Reports how close etcd is to its quota, based on the newest verified backup.
 
-use crate::http::openmetrics::{Metrics, flag, number, seconds};
+use crate::http::openmetrics::{MetricsWriter, flag, number, seconds};
 use crate::state::ServerStatus;
-use policy::metadata::SpaceRecord;
+use policy::metadata::QuotaUsage;
 #[cfg(feature = "kubernetes")]
-use policy::quota::usage::warning;
+use policy::quota::usage::quota_warning;
 use policy::schedule::freshness::Freshness;
 use prometheus_client::metrics::gauge::ConstGauge;
 use std::fmt;
@@ -12,7 +12,7 @@ use std::fmt;
 impl ServerStatus {
     /// Returns the database size and quota usage recorded in the newest backup. Returns `None` if
     /// that backup is stale, because the figures may be outdated.
-    fn space(&self) -> Option<(u64, &SpaceRecord)> {
+    fn quota_usage(&self) -> Option<(u64, &QuotaUsage)> {
         let newest = self.kept.newest.as_ref()?;
         let is_fresh = matches!(self.freshness, Some(Freshness::Fresh { .. }));
         let space = newest.space.as_ref().filter(|_| is_fresh)?;
@@ -21,22 +21,23 @@ impl ServerStatus {
 
     /// Returns a warning if an etcd instance on the node is at or approaching its quota.
     #[cfg(feature = "kubernetes")]
-    pub(crate) fn space_warning(&self) -> Option<String> {
+    pub(crate) fn quota_warning(&self) -> Option<String> {
         let now = jiff::Timestamp::now();
-        let own = self.space();
-        let own = own.and_then(|(bytes, space)| warning(bytes, Some(space), now));
+        let own = self.quota_usage();
+        let own = own.and_then(|(bytes, space)| quota_warning(bytes, Some(space), now));
         own.or_else(|| {
             self.others.iter().find_map(|etcd| {
                 let is_fresh = matches!(etcd.freshness, Some(Freshness::Fresh { .. }));
                 let newest = &etcd.newest.as_ref().filter(|_| is_fresh)?.record;
-                let warning = warning(newest.snapshot.size_bytes, newest.space.as_ref(), now)?;
+                let warning =
+                    quota_warning(newest.snapshot.size_bytes, newest.space.as_ref(), now)?;
                 Some(format!("etcd instance {}: {warning}", etcd.name))
             })
         })
     }
 
-    pub(crate) fn encode_space(&self, out: &mut Metrics<'_>) -> fmt::Result {
-        let space = self.space().map(|(_, space)| space);
+    pub(crate) fn encode_quota(&self, out: &mut MetricsWriter<'_>) -> fmt::Result {
+        let space = self.quota_usage().map(|(_, space)| space);
         let quota = space.and_then(|space| space.quota_bytes);
         out.gauge(
             "etcd_quota_bytes",

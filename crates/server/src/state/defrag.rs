@@ -1,14 +1,14 @@
 //! Holds the defragmentation window and the result of the last attempt.
 
-use crate::http::openmetrics::{Metrics, flag, seconds};
+use crate::http::openmetrics::{MetricsWriter, flag, seconds};
 use jiff::Timestamp;
-use policy::schedule::defrag_window::Window;
+use policy::schedule::defrag_window::DefragWindow;
 use std::fmt;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 /// A member that fills up again within a day needs less data, not repeated pauses.
-const REST: Duration = Duration::from_secs(20 * 3600);
+const COOLDOWN: Duration = Duration::from_secs(20 * 3600);
 
 /// The outcome of the last defragmentation. Empty if there has been none since startup.
 #[derive(Debug, Clone, Default)]
@@ -20,7 +20,7 @@ pub(crate) struct LastDefragmentation {
 #[derive(Debug, Default)]
 pub(crate) struct DefragmentState {
     /// The window set by the annotation on the `Backup`.
-    window: Mutex<Option<Window>>,
+    window: Mutex<Option<DefragWindow>>,
     last: Mutex<LastDefragmentation>,
     /// When defragmentation was last attempted, whether or not it succeeded.
     tried: Mutex<Option<Instant>>,
@@ -31,12 +31,12 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl DefragmentState {
-    pub(crate) fn window(&self) -> Option<Window> {
+    pub(crate) fn window(&self) -> Option<DefragWindow> {
         *locked(&self.window)
     }
 
     #[cfg(feature = "kubernetes")]
-    pub(crate) fn set_window(&self, window: Option<Window>) {
+    pub(crate) fn set_window(&self, window: Option<DefragWindow>) {
         *locked(&self.window) = window;
     }
 
@@ -44,34 +44,34 @@ impl DefragmentState {
         locked(&self.last).clone()
     }
 
-    pub(crate) fn ended(&self) {
+    pub(crate) fn record_success(&self) {
         *locked(&self.last) = LastDefragmentation {
             ended_at: Some(Timestamp::now()),
             problem: None,
         };
-        self.rest();
+        self.start_cooldown();
     }
 
-    /// Postpones the next attempt by `REST`.
-    pub(crate) fn rest(&self) {
+    /// Postpones the next attempt by `COOLDOWN`.
+    pub(crate) fn start_cooldown(&self) {
         *locked(&self.tried) = Some(Instant::now());
     }
 
-    pub(crate) fn rests(&self) -> bool {
-        locked(&self.tried).is_some_and(|tried| tried.elapsed() < REST)
+    pub(crate) fn is_cooling_down(&self) -> bool {
+        locked(&self.tried).is_some_and(|tried| tried.elapsed() < COOLDOWN)
     }
 
-    pub(crate) fn has_room(&self) {
+    pub(crate) fn clear_problem(&self) {
         locked(&self.last).problem = None;
     }
 
-    pub(crate) fn failed(&self, problem: String) {
+    pub(crate) fn record_failure(&self, problem: String) {
         locked(&self.last).problem = Some(problem);
     }
 }
 
 impl LastDefragmentation {
-    pub(crate) fn encode(&self, out: &mut Metrics<'_>) -> fmt::Result {
+    pub(crate) fn encode(&self, out: &mut MetricsWriter<'_>) -> fmt::Result {
         out.gauge(
             "last_defragmentation_timestamp_seconds",
             "Time when the backup server last defragmented the etcd member on this node, or 0 if \

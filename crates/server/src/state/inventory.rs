@@ -1,17 +1,19 @@
 //! Summarizes the contents of the repository as of the last scan.
 
 use super::previous_clusters::PreviousCluster;
-use crate::plan::ORIGIN;
+use crate::plan::DEFAULT_ORIGIN;
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
-use policy::metadata::Record;
-use policy::retention::tiers::Cost;
+use policy::metadata::BackupMetadata;
+use policy::retention::tiers::TierCost;
 use policy::schedule::cron::Schedule;
 use policy::schedule::freshness;
 use policy::schedule::freshness::Freshness;
-use repository::change_log::Reach;
-use repository::directory::{Entry, Kind, Repository, Space, describe_imported};
-use repository::prune::history_cost;
+use repository::change_log::ChangeLogCoverage;
+use repository::directory::{
+    EntryKind, FilesystemSpace, Repository, RepositoryEntry, describe_imported,
+};
+use repository::prune::tiered_retention_cost;
 use std::collections::BTreeMap;
 
 /// How many of the newest backups are kept in memory for the `NodeBackup`.
@@ -24,14 +26,14 @@ pub(crate) const MAX_LISTED_BACKUPS: usize = 20;
 pub(crate) struct RetainedBackup {
     pub(crate) name: String,
     pub(crate) held: bool,
-    pub(crate) record: Record,
+    pub(crate) record: BackupMetadata,
 }
 
 /// The contents of the repository, including backups taken by other processes.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Inventory {
     /// The newest verified backup.
-    pub(crate) newest: Option<Record>,
+    pub(crate) newest: Option<BackupMetadata>,
     /// The newest verified backups, newest first.
     pub(crate) entries: Vec<RetainedBackup>,
     /// The newest verified backups that this node did not take. They are listed but not counted.
@@ -47,13 +49,13 @@ pub(crate) struct Inventory {
     /// The start time of the oldest backup kept by tiered retention.
     pub(crate) oldest_history: Option<Timestamp>,
     /// The disk space that each tiered backup costs.
-    pub(crate) history_cost: Option<Cost>,
+    pub(crate) history_cost: Option<TierCost>,
     /// The name and problem of each corrupt backup.
     pub(crate) unreadable: Vec<(String, String)>,
     /// The name and problem of each intact but unrestorable backup since the last verified one.
     pub(crate) not_restorable: Vec<(String, String)>,
     pub(crate) held: u64,
-    pub(crate) space: Option<Space>,
+    pub(crate) space: Option<FilesystemSpace>,
     /// Why the repository could not be read.
     pub(crate) problem: Option<String>,
     /// A warning if the repository is on an in-memory filesystem.
@@ -63,25 +65,25 @@ pub(crate) struct Inventory {
     /// Instructions for the administrator if a restore on this node is unfinished.
     pub(crate) waits: Option<String>,
     /// The period that the change log covers.
-    pub(crate) changes: Option<Reach>,
+    pub(crate) changes: Option<ChangeLogCoverage>,
     pub(crate) former: Vec<PreviousCluster>,
     /// The inventories of additional etcd instances, by instance name.
     pub(crate) others: BTreeMap<String, Box<Inventory>>,
 }
 
 /// A timestamp further in the future than this means that a clock is or was wrong.
-const CLOCKS_DIFFER: SignedDuration = SignedDuration::from_hours(1);
+const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_hours(1);
 
 /// Returns whether `time` has passed, allowing for clock skew. A backup dated in the future would
 /// otherwise count as fresh for too long.
-pub(crate) fn has_come(time: Timestamp, now: Timestamp) -> bool {
-    time.duration_since(now) <= CLOCKS_DIFFER
+pub(crate) fn has_passed(time: Timestamp, now: Timestamp) -> bool {
+    time.duration_since(now) <= MAX_CLOCK_SKEW
 }
 
 /// Scans the repository of an additional etcd instance. A read error is stored in `problem`.
-pub(crate) fn content_of_other(repository: &Repository, now: Timestamp) -> Inventory {
+pub(crate) fn scan_additional_instance(repository: &Repository, now: Timestamp) -> Inventory {
     match repository.entries() {
-        Ok(entries) => kept(&entries, None, now),
+        Ok(entries) => build_inventory(&entries, None, now),
         Err(error) => Inventory {
             problem: Some(error.to_string()),
             ..Inventory::default()
@@ -90,19 +92,23 @@ pub(crate) fn content_of_other(repository: &Repository, now: Timestamp) -> Inven
 }
 
 /// Builds an inventory from `entries`, which must be sorted newest first.
-pub(crate) fn kept(entries: &[Entry], space: Option<Space>, now: Timestamp) -> Inventory {
+pub(crate) fn build_inventory(
+    entries: &[RepositoryEntry],
+    space: Option<FilesystemSpace>,
+    now: Timestamp,
+) -> Inventory {
     let mut kept = Inventory {
-        history_cost: space.map(|space| history_cost(entries, ORIGIN, space)),
+        history_cost: space.map(|space| tiered_retention_cost(entries, DEFAULT_ORIGIN, space)),
         space,
         imported_summary: describe_imported(entries),
         ..Inventory::default()
     };
     for entry in entries {
-        if let Kind::Unreadable(problem) = &entry.kind {
+        if let EntryKind::Unreadable(problem) = &entry.kind {
             kept.unreadable.push((entry.name.clone(), problem.clone()));
         }
         kept.held += u64::from(entry.held);
-        let (Some(record), Some(candidate)) = (entry.record(), entry.candidate()) else {
+        let (Some(record), Some(candidate)) = (entry.metadata(), entry.candidate()) else {
             continue;
         };
         if let Some(problem) = record.damage.as_ref().or(record.incomplete.as_ref()) {
@@ -138,8 +144,8 @@ pub(crate) fn kept(entries: &[Entry], space: Option<Space>, now: Timestamp) -> I
             .lineages
             .entry((candidate.origin, candidate.cluster_id))
             .or_default() += 1;
-        if has_come(record.finished_at, now) {
-            if record.origin == ORIGIN {
+        if has_passed(record.finished_at, now) {
+            if record.origin == DEFAULT_ORIGIN {
                 kept.last_success.get_or_insert(record.finished_at);
             }
             kept.newest.get_or_insert_with(|| record.clone());
@@ -167,11 +173,11 @@ impl Inventory {
         now: Timestamp,
     ) -> Freshness {
         let newest = self.newest.as_ref().map(|record| record.finished_at);
-        freshness::judge(schedule, zone, newest, newest.unwrap_or(now), now)
+        freshness::evaluate_freshness(schedule, zone, newest, newest.unwrap_or(now), now)
     }
 
     /// Returns a previous cluster that ended recently, if there is one.
-    pub(crate) fn cluster_changed(&self, now: Timestamp) -> Option<&PreviousCluster> {
-        self.former.iter().find(|former| former.is_news(now))
+    pub(crate) fn recent_previous_cluster(&self, now: Timestamp) -> Option<&PreviousCluster> {
+        self.former.iter().find(|former| former.ended_recently(now))
     }
 }

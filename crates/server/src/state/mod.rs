@@ -12,23 +12,23 @@ pub(crate) mod upgrade_readiness;
 pub(crate) mod uploads;
 
 use self::defrag::{DefragmentState, LastDefragmentation};
-use self::inventory::{Inventory, RetainedBackup, content_of_other, kept};
-use self::previous_clusters::PreviousClusters;
+use self::inventory::{Inventory, RetainedBackup, build_inventory, scan_additional_instance};
+use self::previous_clusters::PreviousClusterCache;
 use self::upgrade_readiness::UpgradeReadiness;
 use self::uploads::OffsiteState;
 use crate::http::listener::Endpoints;
 use crate::http::openmetrics;
-use crate::plan::{ORIGIN, Plan, Settings};
-use backup::RunEvent;
+use crate::plan::{BackupPlan, DEFAULT_ORIGIN, ScheduleSettings};
+use backup::BackupRunEvent;
 use jiff::Timestamp;
 use policy::failure_reason::Reason;
-use policy::retention::rules::Policy;
-use policy::retention::tiers::{Cost, History};
+use policy::retention::rules::RetentionLimit;
+use policy::retention::tiers::{TierCost, TieredRetention};
 use policy::schedule::freshness::Freshness;
 use recovery::JournalFile;
-use recovery::journal::Step;
+use recovery::journal::OperationStep;
 use repository::change_log::ChangeLog;
-use repository::directory::disk_use::SharedSpace;
+use repository::directory::disk_use::CombinedUsage;
 use repository::directory::{Repository, RepositoryError};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
@@ -40,9 +40,9 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 
 /// The disk is considered hung if a scan takes longer than this.
-const LOOK_WITHIN: Duration = Duration::from_secs(10);
+const SCAN_TIMEOUT: Duration = Duration::from_secs(10);
 /// The number of messages about backups deleted for space that are queued for Kubernetes events.
-const NEWS: usize = 16;
+const MAX_DELETION_MESSAGES: usize = 16;
 /// How often the repository is scanned. It is also scanned after each backup run.
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -56,7 +56,7 @@ pub(crate) struct StaticConfig {
 
 /// Statistics about backup runs since the server started.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Attempts {
+pub(crate) struct RunStats {
     /// When the last run started. It may still be in progress.
     pub(crate) last: Option<Timestamp>,
     /// When the last finished run started.
@@ -77,7 +77,7 @@ pub(crate) struct Attempts {
 /// An additional etcd instance on the node, which stores only some resources, such as Events.
 #[cfg_attr(not(feature = "kubernetes"), allow(dead_code))]
 #[derive(Debug, Clone)]
-pub(crate) struct OtherEtcd {
+pub(crate) struct AdditionalEtcdState {
     pub(crate) name: String,
     pub(crate) newest: Option<RetainedBackup>,
     /// The number of verified backups.
@@ -87,7 +87,7 @@ pub(crate) struct OtherEtcd {
 }
 
 /// The measured disk usage of a set of backups.
-struct Used {
+struct MeasuredUsage {
     places: Vec<PathBuf>,
     bytes: u64,
     /// How long the measurement took.
@@ -98,17 +98,17 @@ struct Used {
 /// A snapshot of the server's state.
 #[derive(Debug, Clone)]
 pub(crate) struct ServerStatus {
-    pub(crate) plan: Plan,
+    pub(crate) plan: BackupPlan,
     /// Whether another server holds the server lock.
     pub(crate) standby: bool,
-    pub(crate) attempts: Attempts,
+    pub(crate) attempts: RunStats,
     pub(crate) kept: Inventory,
     /// The total disk space used by all backups.
     pub(crate) used_bytes: Option<u64>,
     pub(crate) reserve_bytes: Option<u64>,
     pub(crate) next_due: Option<Timestamp>,
     pub(crate) freshness: Option<Freshness>,
-    pub(crate) others: Vec<OtherEtcd>,
+    pub(crate) others: Vec<AdditionalEtcdState>,
     /// The state of off-site backups, and when they become stale.
     pub(crate) offsite: Option<(OffsiteState, Option<Timestamp>)>,
     pub(crate) change_log_problem: Option<String>,
@@ -118,13 +118,13 @@ pub(crate) struct ServerStatus {
 
 pub(crate) struct ServerState {
     fixed: StaticConfig,
-    plan: watch::Receiver<Plan>,
+    plan: watch::Receiver<BackupPlan>,
     standby: AtomicBool,
     /// Whether the server lock has been checked at least once.
     seat_is_known: AtomicBool,
-    state: Mutex<(Attempts, Inventory)>,
-    used: Mutex<Option<Used>>,
-    former: PreviousClusters,
+    state: Mutex<(RunStats, Inventory)>,
+    used: Mutex<Option<MeasuredUsage>>,
+    former: PreviousClusterCache,
     /// The error of the last run, if any, for each additional etcd instance found since startup.
     other_runs: Mutex<BTreeMap<String, Option<String>>>,
     offsite: Mutex<Option<OffsiteState>>,
@@ -142,7 +142,7 @@ pub(crate) struct ServerState {
 }
 
 impl ServerState {
-    pub(crate) fn new(fixed: StaticConfig, plan: watch::Receiver<Plan>) -> Self {
+    pub(crate) fn new(fixed: StaticConfig, plan: watch::Receiver<BackupPlan>) -> Self {
         ServerState {
             fixed,
             plan,
@@ -150,7 +150,7 @@ impl ServerState {
             seat_is_known: AtomicBool::new(false),
             state: Mutex::default(),
             used: Mutex::default(),
-            former: PreviousClusters::default(),
+            former: PreviousClusterCache::default(),
             other_runs: Mutex::default(),
             offsite: Mutex::default(),
             left_out_of_changes: Mutex::default(),
@@ -164,7 +164,7 @@ impl ServerState {
     }
 
     /// Returns a receiver that is notified after each scan of the repository.
-    pub(crate) fn repository_reads(&self) -> watch::Receiver<bool> {
+    pub(crate) fn subscribe_to_scans(&self) -> watch::Receiver<bool> {
         self.looked.subscribe()
     }
 
@@ -172,18 +172,18 @@ impl ServerState {
         &self.fixed.repository
     }
 
-    pub(crate) fn plan(&self) -> Plan {
+    pub(crate) fn plan(&self) -> BackupPlan {
         self.plan.borrow().clone()
     }
 
     /// Waits for the first scan of the repository.
-    pub(crate) async fn first_look(&self) {
-        let _ = self.repository_reads().wait_for(|looked| *looked).await;
+    pub(crate) async fn wait_for_first_scan(&self) {
+        let _ = self.subscribe_to_scans().wait_for(|looked| *looked).await;
     }
 
     /// Returns whether this server is responsible for the node, that is, known not to be on
     /// standby.
-    pub(crate) fn reports(&self) -> bool {
+    pub(crate) fn is_active(&self) -> bool {
         self.seat_is_known.load(Ordering::Relaxed) && !self.standby.load(Ordering::Relaxed)
     }
 
@@ -195,15 +195,15 @@ impl ServerState {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, (Attempts, Inventory)> {
+    fn state(&self) -> MutexGuard<'_, (RunStats, Inventory)> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn attempt(&self, now: Timestamp) {
+    pub(crate) fn record_attempt(&self, now: Timestamp) {
         self.state().0.last = Some(now);
     }
 
-    pub(crate) fn success(&self) {
+    pub(crate) fn record_success(&self) {
         let attempts = &mut self.state().0;
         attempts.last_ended = attempts.last;
         attempts.successes += 1;
@@ -213,7 +213,7 @@ impl ServerState {
         self.changed.notify_one();
     }
 
-    pub(crate) fn failure(&self, reason: Reason, problem: String) {
+    pub(crate) fn record_failure(&self, reason: Reason, problem: String) {
         let attempts = &mut self.state().0;
         attempts.last_ended = attempts.last;
         *attempts.failures.entry(reason).or_default() += 1;
@@ -232,7 +232,7 @@ impl ServerState {
     }
 
     /// Triggers an immediate scan of the repository.
-    pub(crate) fn look_again(&self) {
+    pub(crate) fn request_scan(&self) {
         self.changed.notify_one();
     }
 
@@ -253,7 +253,7 @@ impl ServerState {
     }
 
     /// Records the outcome of a backup run for an additional etcd instance.
-    pub(crate) fn other_ended(&self, name: &str, problem: Option<String>) {
+    pub(crate) fn record_additional_run(&self, name: &str, problem: Option<String>) {
         let mut runs = self.other_runs();
         runs.insert(name.into(), problem);
         drop(runs);
@@ -265,7 +265,7 @@ impl ServerState {
         problem.unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn change_log_ended(&self, problem: Option<String>) {
+    pub(crate) fn set_change_log_problem(&self, problem: Option<String>) {
         *self.change_log_problem() = problem;
     }
 
@@ -275,10 +275,10 @@ impl ServerState {
     }
 
     /// Stores the result of an upgrade check. Returns whether the findings have changed.
-    pub(crate) fn next_upgrade_is(&self, found: UpgradeReadiness) -> bool {
+    pub(crate) fn set_upgrade_readiness(&self, found: UpgradeReadiness) -> bool {
         let before = self.next_upgrade().replace(found.clone());
         self.changed.notify_one();
-        before.is_none_or(|before| !before.says_the_same(&found))
+        before.is_none_or(|before| !before.has_same_findings(&found))
     }
 
     /// Returns the newest verified backup of the main etcd instance.
@@ -287,22 +287,22 @@ impl ServerState {
     }
 
     /// Discards the run outcomes of additional etcd instances that are not in `names`.
-    pub(crate) fn others_are(&self, names: &BTreeSet<String>) {
+    pub(crate) fn retain_additional_instances(&self, names: &BTreeSet<String>) {
         self.other_runs().retain(|name, _| names.contains(name));
     }
 
     /// Logs an event from a backup run, and counts backups deleted to free disk space.
-    pub(crate) fn record_event(&self, event: &RunEvent) {
+    pub(crate) fn record_event(&self, event: &BackupRunEvent) {
         if event.is_warning() {
             tracing::warn!("{event}");
         } else {
             tracing::info!("{event}");
         }
-        if matches!(event, RunEvent::GivenUp(_)) {
+        if matches!(event, BackupRunEvent::GivenUp(_)) {
             let attempts = &mut self.state().0;
             attempts.given_up += 1;
             attempts.news_of_given_up.push_back(event.to_string());
-            while attempts.news_of_given_up.len() > NEWS {
+            while attempts.news_of_given_up.len() > MAX_DELETION_MESSAGES {
                 attempts.news_of_given_up.pop_front();
             }
             self.changed.notify_one();
@@ -312,22 +312,22 @@ impl ServerState {
     /// Returns how many verified backups were deleted for space, and the latest messages about
     /// them.
     #[cfg_attr(not(feature = "kubernetes"), allow(dead_code))]
-    pub(crate) fn given_up(&self) -> (u64, VecDeque<String>) {
+    pub(crate) fn deleted_for_space(&self) -> (u64, VecDeque<String>) {
         let attempts = &self.state().0;
         (attempts.given_up, attempts.news_of_given_up.clone())
     }
 
     /// Scans the repository periodically. A hung disk blocks at most one scan thread.
-    pub(crate) async fn watch(self: std::sync::Arc<Self>) {
+    pub(crate) async fn watch_repository(self: std::sync::Arc<Self>) {
         let mut looking = None;
         let mut measuring: Option<JoinHandle<()>> = None;
         loop {
             let mut look = looking.take().unwrap_or_else(|| {
                 let state = self.clone();
-                tokio::task::spawn_blocking(move || state.read_repository())
+                tokio::task::spawn_blocking(move || state.scan_repository())
             });
             // On failure, keep the last known inventory and report the problem with it.
-            match tokio::time::timeout(LOOK_WITHIN, &mut look).await {
+            match tokio::time::timeout(SCAN_TIMEOUT, &mut look).await {
                 Ok(Ok(())) => {}
                 Ok(Err(_)) => {
                     self.state().1.problem = Some(
@@ -340,7 +340,7 @@ impl ServerState {
                     self.state().1.problem = Some(format!(
                         "the backup disk has not responded for {}s; the reported status may \
                          be out of date",
-                        LOOK_WITHIN.as_secs()
+                        SCAN_TIMEOUT.as_secs()
                     ));
                     looking = Some(look);
                 }
@@ -348,18 +348,20 @@ impl ServerState {
             self.looked.send_replace(true);
             if measuring.as_ref().is_none_or(JoinHandle::is_finished) {
                 let state = self.clone();
-                measuring = Some(tokio::task::spawn_blocking(move || state.measure()));
+                measuring = Some(tokio::task::spawn_blocking(move || {
+                    state.measure_disk_usage()
+                }));
             }
             let _ = tokio::time::timeout(POLL_INTERVAL, self.changed.notified()).await;
         }
     }
 
-    fn restore_that_waits(&self) -> Option<String> {
-        let journal = JournalFile::of_node(&self.fixed.host_root).read();
+    fn unfinished_restore_message(&self) -> Option<String> {
+        let journal = JournalFile::for_node(&self.fixed.host_root).read();
         // `cluster-restore` reports an unreadable journal.
         let journal = journal.ok()??;
         Some(match journal.next {
-            Step::Continue => {
+            OperationStep::Continue => {
                 "the controller manager and scheduler on this node are still stopped after a \
                  restore. Check the restored data, then run `etcd-lifeboat cluster-restore \
                  --continue` on the node to start both components"
@@ -376,10 +378,10 @@ impl ServerState {
 
     /// Measures the disk usage of all backups. This can be slow, so it runs in the background, is
     /// rate-limited and is skipped unless the list of backups has changed.
-    fn measure(&self) {
-        const PART_OF_TIME: u32 = 60;
-        let all =
-            Repository::open_own(&self.fixed.repository).and_then(Repository::with_other_etcds);
+    fn measure_disk_usage(&self) {
+        const DUTY_CYCLE_DIVISOR: u32 = 60;
+        let all = Repository::open_as_owner(&self.fixed.repository)
+            .and_then(Repository::with_additional_etcds);
         let mut ours = Vec::new();
         let Ok(all) = all else { return };
         for repository in all {
@@ -392,17 +394,17 @@ impl ServerState {
         let places = ours.iter().map(|(of, entry)| of.root().join(&entry.name));
         let places: Vec<_> = places.collect();
         let is_due = self.used().as_ref().is_none_or(|used| {
-            used.places != places && used.since.elapsed() >= used.took * PART_OF_TIME
+            used.places != places && used.since.elapsed() >= used.took * DUTY_CYCLE_DIVISOR
         });
         if !is_due {
             return;
         }
         let started = Instant::now();
-        let mut space = SharedSpace::default();
+        let mut space = CombinedUsage::default();
         for (repository, entry) in &ours {
             space.add(repository, entry, &|| ());
         }
-        *self.used() = Some(Used {
+        *self.used() = Some(MeasuredUsage {
             places,
             bytes: space.bytes(),
             took: started.elapsed(),
@@ -410,24 +412,24 @@ impl ServerState {
         });
     }
 
-    fn used(&self) -> MutexGuard<'_, Option<Used>> {
+    fn used(&self) -> MutexGuard<'_, Option<MeasuredUsage>> {
         self.used.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn read_repository(&self) {
-        let opened = Repository::open_own(&self.fixed.repository).and_then(|all| {
+    fn scan_repository(&self) {
+        let opened = Repository::open_as_owner(&self.fixed.repository).and_then(|all| {
             let now = Timestamp::now();
             let entries = all.entries()?;
-            let of_others = all.other_etcds()?.into_iter();
+            let of_others = all.additional_etcds()?.into_iter();
             let of_others =
-                of_others.map(|(name, all)| (name, Box::new(content_of_other(&all, now))));
+                of_others.map(|(name, all)| (name, Box::new(scan_additional_instance(&all, now))));
             Ok::<_, RepositoryError>(Inventory {
                 others: of_others.collect(),
-                waits: self.restore_that_waits(),
-                changes: ChangeLog::of(&all).reach().ok().flatten(),
+                waits: self.unfinished_restore_message(),
+                changes: ChangeLog::for_repository(&all).coverage().ok().flatten(),
                 in_memory: all.memory_warning(),
                 former: self.former.load(&all, &entries),
-                ..kept(&entries, Some(all.space()?), now)
+                ..build_inventory(&entries, Some(all.space()?), now)
             })
         });
         let kept = match opened {
@@ -443,7 +445,7 @@ impl ServerState {
             },
         };
         let now = Timestamp::now();
-        let was_off = self.view(now).history_off().is_some();
+        let was_off = self.status(now).tiers_inactive_reason().is_some();
         let imported = kept.imported_summary.clone();
         let before = std::mem::replace(&mut self.state().1, kept);
         if let Some(names) = imported
@@ -455,23 +457,27 @@ impl ServerState {
                  backup freshness checks and will not be uploaded or copied to a volume"
             );
         }
-        if let Some(why) = self.view(now).history_off().filter(|_| !was_off) {
+        if let Some(why) = self
+            .status(now)
+            .tiers_inactive_reason()
+            .filter(|_| !was_off)
+        {
             tracing::info!("hourly and daily backups are not being retained: {why}");
         }
     }
 
     #[cfg(feature = "kubernetes")]
-    pub(crate) fn leave_out_of_changes(&self, prefixes: Vec<String>) {
+    pub(crate) fn set_change_log_exclusions(&self, prefixes: Vec<String>) {
         let left_out = self.left_out_of_changes.lock();
         *left_out.unwrap_or_else(PoisonError::into_inner) = Some(prefixes);
     }
 
-    pub(crate) fn left_out_of_changes(&self) -> Option<Vec<String>> {
+    pub(crate) fn change_log_exclusions(&self) -> Option<Vec<String>> {
         let left_out = self.left_out_of_changes.lock();
         left_out.unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    pub(crate) fn view(&self, now: Timestamp) -> ServerStatus {
+    pub(crate) fn status(&self, now: Timestamp) -> ServerStatus {
         let (attempts, kept) = self.state().clone();
         let plan = self.plan();
         let settings = plan.settings();
@@ -483,7 +489,7 @@ impl ServerState {
             reserve_bytes,
             next_due: settings.and_then(|set| set.schedule.next_after(now, &set.zone)),
             freshness: settings.map(|set| kept.freshness(&set.schedule, &set.zone, now)),
-            others: self.others(&kept, settings, now),
+            others: self.additional_instances(&kept, settings, now),
             offsite: self.offsite().clone().map(|offsite| {
                 let stale_at = offsite.stale_at(settings);
                 (offsite, stale_at)
@@ -502,12 +508,12 @@ impl ServerState {
 
 impl ServerState {
     /// Returns the additional etcd instances that were discovered or have backups.
-    fn others(
+    fn additional_instances(
         &self,
         kept: &Inventory,
-        settings: Option<&Settings>,
+        settings: Option<&ScheduleSettings>,
         now: Timestamp,
-    ) -> Vec<OtherEtcd> {
+    ) -> Vec<AdditionalEtcdState> {
         let runs = self.other_runs();
         let names: BTreeSet<_> = runs.keys().chain(kept.others.keys()).collect();
         let others = names.into_iter().map(|name| {
@@ -515,7 +521,7 @@ impl ServerState {
             let nothing = Inventory::default();
             let kept = kept.others.get(name).map_or(&nothing, |kept| kept);
             let problem = kept.problem.clone();
-            OtherEtcd {
+            AdditionalEtcdState {
                 name: name.clone(),
                 newest: kept.entries.first().cloned(),
                 kept: kept.lineages.values().sum(),
@@ -532,11 +538,11 @@ impl ServerState {
 
 impl Endpoints for ServerState {
     fn metrics(&self) -> Result<String, fmt::Error> {
-        openmetrics::text(self.view(Timestamp::now()))
+        openmetrics::encode_text(self.status(Timestamp::now()))
     }
 
-    fn not_ready(&self) -> Option<String> {
-        self.view(Timestamp::now()).not_ready()
+    fn not_ready_reason(&self) -> Option<String> {
+        self.status(Timestamp::now()).not_ready_reason()
     }
 }
 
@@ -548,27 +554,27 @@ impl ServerStatus {
     }
 
     /// Returns why tiered retention is inactive even though the user has not disabled it.
-    pub(crate) fn history_off(&self) -> Option<&'static str> {
+    pub(crate) fn tiers_inactive_reason(&self) -> Option<&'static str> {
         let keep = self.plan.settings()?.keep;
         // The first backup has no other backup to share data with.
         let of_own = self.kept.lineages.iter();
-        let of_own = of_own.filter(|((origin, _), _)| origin == ORIGIN);
+        let of_own = of_own.filter(|((origin, _), _)| origin == DEFAULT_ORIGIN);
         let has_several = of_own.map(|(_, number)| *number).sum::<u64>() > 1;
-        let is_wanted = keep.history == History::DEFAULT
-            && matches!(keep.policy, Policy::Number(_))
+        let is_wanted = keep.history == TieredRetention::DEFAULT
+            && matches!(keep.policy, RetentionLimit::Number(_))
             && has_several;
         let newest = self.kept.newest.as_ref();
         let newest_bytes = newest.map_or(0, |newest| newest.snapshot.size_bytes);
         let has_room = self
             .kept
             .space
-            .is_none_or(|space| space.has_room_for_history(newest_bytes));
+            .is_none_or(|space| space.has_space_for_tiers(newest_bytes));
         if is_wanted && !has_room {
             return Some(
                 "the backup disk has less than 20% free space; free up space or use a larger disk",
             );
         }
-        let has_no_place = self.kept.history_cost == Some(Cost::WholeBackups { fitting: 0 });
+        let has_no_place = self.kept.history_cost == Some(TierCost::WholeBackups { fitting: 0 });
         (is_wanted && has_no_place).then_some(
             "each backup uses more than 10% of the disk, and the filesystem cannot share data \
              between backups. Use a larger disk, or a filesystem that supports reflinks (btrfs or \
@@ -579,7 +585,7 @@ impl ServerStatus {
     }
 
     /// Returns why the node has no up-to-date backup, or `None` if it has one.
-    pub(crate) fn not_ready(&self) -> Option<String> {
+    pub(crate) fn not_ready_reason(&self) -> Option<String> {
         if self.plan.settings().is_none() || self.standby {
             return None;
         }

@@ -1,12 +1,12 @@
 //! Tracks the previous clusters whose backups are retained.
 
 use jiff::{SignedDuration, Timestamp};
-use repository::directory::{Entry, Repository};
+use repository::directory::{Repository, RepositoryEntry};
 use repository::timeline::Timeline;
 use std::sync::{Mutex, PoisonError};
 
 /// How long a reset or restore is reported, so that the user can check that it was intended.
-const NEWS: SignedDuration = SignedDuration::from_hours(7 * 24);
+const REPORT_PERIOD: SignedDuration = SignedDuration::from_hours(7 * 24);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PreviousCluster {
@@ -18,28 +18,32 @@ pub(crate) struct PreviousCluster {
 }
 
 impl PreviousCluster {
-    pub(crate) fn is_news(&self, now: Timestamp) -> bool {
-        now.duration_since(self.ended) < NEWS
+    pub(crate) fn ended_recently(&self, now: Timestamp) -> bool {
+        now.duration_since(self.ended) < REPORT_PERIOD
     }
 }
 
 /// Caches the previous clusters by the list of backup names, which determines them.
 #[derive(Default)]
-pub(crate) struct PreviousClusters(Mutex<(Vec<String>, Vec<PreviousCluster>)>);
+pub(crate) struct PreviousClusterCache(Mutex<(Vec<String>, Vec<PreviousCluster>)>);
 
-impl PreviousClusters {
+impl PreviousClusterCache {
     /// Returns the previous clusters in `repository`, or the cached ones if it cannot be read.
-    pub(crate) fn load(&self, repository: &Repository, entries: &[Entry]) -> Vec<PreviousCluster> {
+    pub(crate) fn load(
+        &self,
+        repository: &Repository,
+        entries: &[RepositoryEntry],
+    ) -> Vec<PreviousCluster> {
         // An imported backup does not mean that etcd was restored or reset on this node.
         let local = entries.iter().filter(|entry| !entry.is_imported());
         let entries = &local.cloned().collect::<Vec<_>>();
-        let backups = entries.iter().filter(|entry| entry.record().is_some());
+        let backups = entries.iter().filter(|entry| entry.metadata().is_some());
         let names: Vec<_> = backups.map(|entry| entry.name.clone()).collect();
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if known.0 != names
-            && let Ok(timeline) = Timeline::of(repository, entries)
+            && let Ok(timeline) = Timeline::load(repository, entries)
         {
-            let former = timeline.lives().into_iter().filter_map(|(_, life)| {
+            let former = timeline.incarnations().into_iter().filter_map(|(_, life)| {
                 let backup = life.newest.clone().filter(|_| !life.is_running)?;
                 let (ended, life) = (life.until, life.to_string());
                 Some(PreviousCluster {

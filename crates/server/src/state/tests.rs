@@ -2,7 +2,7 @@
 
 use super::*;
 use jiff::tz::TimeZone;
-use policy::retention::tiers::Keep;
+use policy::retention::tiers::RetentionConfig;
 use policy::schedule::cron::Schedule;
 
 fn at(text: &str) -> Timestamp {
@@ -10,24 +10,27 @@ fn at(text: &str) -> Timestamp {
 }
 
 #[test]
-fn a_server_without_a_proven_backup_is_not_ready_and_says_why() {
+fn not_ready_without_verified_backup() {
     let fixed = StaticConfig {
         repository: "/no/such/directory".into(),
         reserve_bytes: None,
         host_root: "/no/such/directory".into(),
     };
-    let settings = Settings {
+    let settings = ScheduleSettings {
         schedule_text: "*/5 * * * *".into(),
         schedule: Schedule::parse("*/5 * * * *").unwrap(),
         zone: TimeZone::UTC,
-        keep: Keep::newest(Policy::Number(3)),
+        keep: RetentionConfig::without_tiers(RetentionLimit::Number(3)),
     };
-    let state = ServerState::new(fixed, watch::Sender::new(Plan::On(settings)).subscribe());
-    state.read_repository();
-    state.failure(Reason::Member, "refused".into());
-    let view = state.view(at("2026-11-23T03:00:00Z"));
+    let state = ServerState::new(
+        fixed,
+        watch::Sender::new(BackupPlan::On(settings)).subscribe(),
+    );
+    state.scan_repository();
+    state.record_failure(Reason::Member, "refused".into());
+    let view = state.status(at("2026-11-23T03:00:00Z"));
     assert_eq!(
-        view.not_ready().as_deref(),
+        view.not_ready_reason().as_deref(),
         Some("no verified backup exists: refused")
     );
 }

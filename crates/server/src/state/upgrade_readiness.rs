@@ -1,10 +1,10 @@
 //! Holds the result of the last upgrade check.
 
 use jiff::Timestamp;
-use upgrade_check::{Answer, BOOTSTRAP_TOKEN, DISRUPTION_BUDGETS};
+use upgrade_check::{BOOTSTRAP_TOKEN, DISRUPTION_BUDGETS, UpgradeReport};
 
 /// The number of findings to report. `upgrade-check` shows all of them.
-const NAMED: usize = 10;
+const MAX_REPORTED_FINDINGS: usize = 10;
 
 #[cfg_attr(not(feature = "kubernetes"), allow(dead_code))]
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,16 +19,16 @@ pub(crate) struct UpgradeReadiness {
 }
 
 impl UpgradeReadiness {
-    pub(crate) fn is_bad(&self) -> bool {
+    pub(crate) fn needs_attention(&self) -> bool {
         self.wrong_token.is_some() || !self.blocked_by.is_empty()
     }
 
-    pub(crate) fn says_the_same(&self, other: &Self) -> bool {
+    pub(crate) fn has_same_findings(&self, other: &Self) -> bool {
         (&self.to, &self.blocked_by, &self.wrong_token)
             == (&other.to, &other.blocked_by, &other.wrong_token)
     }
 
-    pub(crate) fn new(answer: &Answer) -> Self {
+    pub(crate) fn new(answer: &UpgradeReport) -> Self {
         // Many clusters have a strict PodDisruptionBudget, which matters only during a node drain.
         let blocking = answer
             .findings
@@ -42,7 +42,7 @@ impl UpgradeReadiness {
         UpgradeReadiness {
             checked_at: Timestamp::now(),
             to: answer.to.clone(),
-            blocked_by: blocking.take(NAMED).collect(),
+            blocked_by: blocking.take(MAX_REPORTED_FINDINGS).collect(),
             wrong_token: token.map(|one| one.problem.clone()),
         }
     }

@@ -1,16 +1,16 @@
 //! Holds the state of off-site uploads, for metrics and the `NodeBackup`.
 
 use super::inventory::Inventory;
-use crate::http::openmetrics::{Metrics, seconds};
-use crate::plan::Settings;
+use crate::http::openmetrics::{MetricsWriter, seconds};
+use crate::plan::ScheduleSettings;
 use jiff::Timestamp;
-use policy::schedule::uploads::{Times, stale_at};
+use policy::schedule::uploads::{ZonedSchedule, stale_at};
 use prometheus_client::metrics::counter::ConstCounter;
 use std::fmt;
 
 /// A backup that has been uploaded.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct CopiedBackup {
+pub(crate) struct UploadedBackup {
     pub(crate) name: String,
     pub(crate) revision: i64,
     pub(crate) copied_at: Timestamp,
@@ -23,7 +23,7 @@ pub(crate) struct CopiedBackup {
 
 /// The result of the node's last check of its off-site backups.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct CheckedCopies {
+pub(crate) struct OffsiteCheckStatus {
     /// When object names and sizes were last compared with the store's listing.
     pub(crate) listed_at: Option<Timestamp>,
     /// When a sample of the data was last read back.
@@ -40,15 +40,15 @@ pub(crate) struct OffsiteState {
     /// The destination URL.
     pub(crate) place: String,
     /// The upload schedule. `None` if the configuration is invalid.
-    pub(crate) times: Option<Times>,
-    pub(crate) last: Option<CopiedBackup>,
+    pub(crate) times: Option<ZonedSchedule>,
+    pub(crate) last: Option<UploadedBackup>,
     /// When the first backup since the last upload was verified. It may have been pruned since.
     pub(crate) waits_since: Option<Timestamp>,
     /// The node's public signing key, hex-encoded.
     pub(crate) signer: String,
     /// When an administrator last verified that the off-site backups can be decrypted.
     pub(crate) decrypted_at: Option<Timestamp>,
-    pub(crate) checked: CheckedCopies,
+    pub(crate) checked: OffsiteCheckStatus,
     /// The error of the last attempt, if it failed.
     pub(crate) problem: Option<String>,
     pub(crate) successes: u64,
@@ -57,7 +57,7 @@ pub(crate) struct OffsiteState {
 }
 
 impl OffsiteState {
-    pub(crate) fn new(place: String, times: Option<Times>) -> Self {
+    pub(crate) fn new(place: String, times: Option<ZonedSchedule>) -> Self {
         OffsiteState {
             place,
             times,
@@ -65,7 +65,7 @@ impl OffsiteState {
             waits_since: None,
             signer: String::new(),
             decrypted_at: None,
-            checked: CheckedCopies::default(),
+            checked: OffsiteCheckStatus::default(),
             problem: None,
             successes: 0,
             failures: 0,
@@ -74,7 +74,7 @@ impl OffsiteState {
     }
 
     /// Updates `waits_since` from the backups that have not been uploaded yet.
-    pub(crate) fn look_at(&mut self, kept: &Inventory) {
+    pub(crate) fn update_pending(&mut self, kept: &Inventory) {
         let last = self.last.as_ref();
         let without_copy = kept
             .entries
@@ -86,9 +86,9 @@ impl OffsiteState {
 
     /// Returns when the off-site backups become stale, or `None` if the schedule has no future runs
     /// or there has been nothing to upload yet.
-    pub(crate) fn stale_at(&self, backups: Option<&Settings>) -> Option<Timestamp> {
+    pub(crate) fn stale_at(&self, backups: Option<&ScheduleSettings>) -> Option<Timestamp> {
         let copied_at = self.last.as_ref().map(|last| last.copied_at);
-        let backups = backups.map(|backups| Times {
+        let backups = backups.map(|backups| ZonedSchedule {
             schedule: backups.schedule.clone(),
             zone: backups.zone.clone(),
         });
@@ -101,7 +101,11 @@ impl OffsiteState {
         )
     }
 
-    pub(crate) fn encode(&self, stale_at: Option<Timestamp>, out: &mut Metrics<'_>) -> fmt::Result {
+    pub(crate) fn encode(
+        &self,
+        stale_at: Option<Timestamp>,
+        out: &mut MetricsWriter<'_>,
+    ) -> fmt::Result {
         let zero_if_never = |time: Option<Timestamp>| Some(time.map_or(0.0, seconds));
         out.gauge(
             "offsite_last_copied_timestamp_seconds",

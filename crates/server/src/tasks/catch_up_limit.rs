@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 const MAX_INTERVAL: Duration = Duration::from_secs(4 * 60);
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 /// Catching up may take at most a tenth of the time.
-const PART_OF_TIME: u32 = 10;
+const DUTY_CYCLE_DIVISOR: u32 = 10;
 
 /// Allows the first snapshot immediately, then doubles the interval while more are needed in quick
 /// succession.
@@ -31,7 +31,7 @@ impl CatchUpLimit {
             .last
             .filter(|(at, interval)| began < *at + 2 * *interval);
         let doubled = repeated.map_or(MIN_INTERVAL, |(_, interval)| 2 * interval);
-        let interval = doubled.max(took * PART_OF_TIME).min(MAX_INTERVAL);
+        let interval = doubled.max(took * DUTY_CYCLE_DIVISOR).min(MAX_INTERVAL);
         self.last = Some((began, interval));
     }
 }

@@ -3,18 +3,20 @@
 //!
 //! A change log failure never fails a backup.
 
-use crate::plan::ORIGIN;
+use crate::plan::DEFAULT_ORIGIN;
 use crate::state::ServerState;
 use crate::tasks::catch_up_limit::CatchUpLimit;
-use backup::change_feed::follower::{Connected, Follower};
+use backup::change_feed::follower::{Follower, FollowerConnection};
 use backup::node::NodeOptions;
 use backup::stop::{Stop, UntilStopped};
-use disk::Disk;
-use disk::progress::{SharedMonitor, Silent};
+use disk::DiskWatchdog;
+use disk::progress::{NoopMonitor, SharedMonitor};
 use jiff::Timestamp;
 use policy::metadata::Trigger;
 use policy::schedule::scheduler::retry_delay;
-use repository::change_log::{ChangeLog, ChangeLogError, Taken, Wishes, read_backup, tidy};
+use repository::change_log::{
+    ChangeLog, ChangeLogError, IngestSummary, SyncRequests, ingest_backup, run_maintenance,
+};
 use repository::directory::Repository;
 use std::path::Path;
 use std::sync::Arc;
@@ -28,11 +30,11 @@ const FLUSH_INTERVAL: Duration = Duration::from_secs(60);
 /// How long the change log has to write its pending changes when the server stops.
 pub(crate) const FINAL_FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
 /// No new merge starts after this long, so that pending changes are not held up.
-const MERGE_TIME: Duration = Duration::from_secs(10);
+const MERGE_TIME_BUDGET: Duration = Duration::from_secs(10);
 /// The longest delay before a snapshot that a waiting command tolerates. Longer delays are reported
 /// to the command.
 const MAX_SILENT_DELAY: Duration = Duration::from_secs(8);
-const UNRECORDED: &str = "etcd was restored or its history was compacted; the change log will \
+const UNRECORDED_BREAK_MESSAGE: &str = "etcd was restored or its history was compacted; the change log will \
     resume with the next write to etcd";
 
 /// Returns the flush interval, which tests can override in debug builds.
@@ -56,9 +58,9 @@ pub(crate) struct ChangeLogTask<'s> {
 }
 
 #[derive(Default)]
-struct State {
+struct TaskState {
     /// A separate watchdog, so that a hang in this task does not fail backups.
-    disk: Disk,
+    disk: DiskWatchdog,
     follower: Option<Follower>,
     /// The newest backup that the log has tried to read.
     backup: Option<String>,
@@ -92,9 +94,9 @@ impl<E: Into<ChangeLogError>> From<E> for Interruption {
 }
 
 /// Formats `problem` without the duration of a disk hang, so that it is logged only once.
-fn text_of(problem: &ChangeLogError) -> String {
+fn problem_message(problem: &ChangeLogError) -> String {
     match problem {
-        ChangeLogError::DiskHangs(hangs) => hangs.at_first().to_string(),
+        ChangeLogError::DiskHangs(hangs) => hangs.as_first_reported().to_string(),
         problem => problem.to_string(),
     }
 }
@@ -102,25 +104,25 @@ fn text_of(problem: &ChangeLogError) -> String {
 impl ChangeLogTask<'_> {
     /// Runs until `finish` is notified.
     pub(crate) async fn run(&self) {
-        let mut state = State::default();
+        let mut state = TaskState::default();
         // After a stop signal, the final flush runs while any backup is still shutting down.
         let is_finished = tokio::select! {
-            () = self.keep(&mut state) => false,
+            () = self.follow_with_retries(&mut state) => false,
             () = self.stop.wait() => false,
             () = self.finish.notified() => true,
         };
-        let _ = tokio::time::timeout(FINAL_FLUSH_TIMEOUT, close(&mut state)).await;
+        let _ = tokio::time::timeout(FINAL_FLUSH_TIMEOUT, close_watch(&mut state)).await;
         if !is_finished {
             self.finish.notified().await;
         }
     }
 
-    async fn keep(&self, state: &mut State) {
-        self.state.first_look().await;
+    async fn follow_with_retries(&self, state: &mut TaskState) {
+        self.state.wait_for_first_scan().await;
         loop {
             state.is_current = false;
             let Err(interruption) = self.follow(state).await;
-            close(state).await;
+            close_watch(state).await;
             let (delay, problem) = match interruption {
                 Interruption::NotReady | Interruption::Failed(ChangeLogError::Stopped) => {
                     (POLL_INTERVAL, "the backup server is not ready".into())
@@ -148,41 +150,45 @@ impl ChangeLogTask<'_> {
                     } else {
                         retry_delay(state.failures, 4 * flush_interval())
                     };
-                    (delay, text_of(&error))
+                    (delay, problem_message(&error))
                 }
             };
-            if self.state.reports() {
-                answer(self.wishes(state).await, Some(problem), &state.disk).await;
+            if self.state.is_active() {
+                answer_flush_requests(self.flush_requests(state).await, Some(problem), &state.disk)
+                    .await;
             }
             self.wait(state, delay).await;
         }
     }
 
     /// Waits until `delay` has elapsed, a new backup exists or a command requests a flush.
-    async fn wait(&self, state: &mut State, delay: Duration) {
+    async fn wait(&self, state: &mut TaskState, delay: Duration) {
         let until = Instant::now() + delay;
-        let mut reads = self.state.repository_reads();
+        let mut reads = self.state.subscribe_to_scans();
         while Instant::now() < until {
             let _ = tokio::time::timeout(POLL_INTERVAL, reads.changed()).await;
             let newest = self.state.newest_backup().map(|newest| newest.name);
             let is_new = newest.is_some() && newest != state.backup;
-            if self.state.reports() && (is_new || !self.wishes(state).await.is_empty()) {
+            if self.state.is_active() && (is_new || !self.flush_requests(state).await.is_empty()) {
                 return;
             }
         }
     }
 
-    async fn follow(&self, state: &mut State) -> Result<std::convert::Infallible, Interruption> {
-        let log = self.start(state).await?;
+    async fn follow(
+        &self,
+        state: &mut TaskState,
+    ) -> Result<std::convert::Infallible, Interruption> {
+        let log = self.start_watch(state).await?;
         let mut flushed_at: Option<Instant> = None;
         let mut stalled_since: Option<Instant> = None;
-        while self.state.reports() {
+        while self.state.is_active() {
             // Read requests before syncing, so that the flush covers all changes made before them.
-            let wishes = self.wishes(state).await;
+            let wishes = self.flush_requests(state).await;
             let Some(follower) = &mut state.follower else {
                 break;
             };
-            follower.leave_out(self.state.left_out_of_changes());
+            follower.set_excluded_prefixes(self.state.change_log_exclusions());
             let stall = match follower.sync().await {
                 Ok(()) => None,
                 // The watch stays open. If the member is gone, the connection times out.
@@ -193,10 +199,12 @@ impl ChangeLogTask<'_> {
             stalled_since = stall.as_ref().and(stalled_since.or(Some(Instant::now())));
             let is_due = flushed_at.is_none_or(|at| at.elapsed() >= flush_interval());
             if is_due || has_just_stalled || !wishes.is_empty() {
-                report(&follower.flush().await?);
-                let unrecorded = follower.has_unrecorded_break().then(|| UNRECORDED.into());
-                let problem = stall.as_ref().map(text_of).or(unrecorded);
-                answer(wishes, problem, &state.disk).await;
+                warn_about_breaks(&follower.flush().await?);
+                let unrecorded = follower
+                    .has_unrecorded_break()
+                    .then(|| UNRECORDED_BREAK_MESSAGE.into());
+                let problem = stall.as_ref().map(problem_message).or(unrecorded);
+                answer_flush_requests(wishes, problem, &state.disk).await;
             }
             if is_due {
                 flushed_at = Some(Instant::now());
@@ -208,7 +216,7 @@ impl ChangeLogTask<'_> {
                 match stall.filter(|_| is_lasting).map_or(tidied, Err) {
                     Ok(()) => {
                         state.logged = None;
-                        self.state.change_log_ended(None);
+                        self.state.set_change_log_problem(None);
                     }
                     Err(ChangeLogError::Stopped) => {}
                     Err(error) => self.report_problem(state, &error),
@@ -222,8 +230,8 @@ impl ChangeLogTask<'_> {
     }
 
     /// Opens the log and imports the newest backup, unless it has already been read.
-    async fn open(&self, state: &mut State) -> Result<(Repository, ChangeLog), Interruption> {
-        if !self.state.reports() {
+    async fn open(&self, state: &mut TaskState) -> Result<(Repository, ChangeLog), Interruption> {
+        if !self.state.is_active() {
             return Err(Interruption::NotReady);
         }
         let newest = self.state.newest_backup();
@@ -237,21 +245,22 @@ impl ChangeLogTask<'_> {
         let open = move || {
             let repository = Repository::open(&path).ok()?;
             // A new log waits for the first backup rather than take a second snapshot.
-            let can_start = has_backup || ChangeLog::of(&repository).places().is_some();
+            let can_start =
+                has_backup || ChangeLog::for_repository(&repository).key_index().is_some();
             can_start.then_some(repository)
         };
         let repository = disk.run("opening the backup directory", open).await?;
         let repository = repository.ok_or(Interruption::NotReady)?;
-        let log = ChangeLog::of(&repository)
-            .without(self.state.left_out_of_changes())
-            .reporting_to(Arc::new(|event| tracing::warn!("{event}")));
+        let log = ChangeLog::for_repository(&repository)
+            .with_excluded_prefixes(self.state.change_log_exclusions())
+            .with_listener(Arc::new(|event| tracing::warn!("{event}")));
         if let Some(unread) = unread {
             let (backup, reserve) = ((&*unread.name, &unread.record), self.node.reserve_bytes);
             let (monitor, now) = (self.monitor(), Timestamp::now);
-            match read_backup(&log, &repository, backup, reserve, now, &disk, &monitor).await {
+            match ingest_backup(&log, &repository, backup, reserve, now, &disk, &monitor).await {
                 Ok(taken) if taken.records == 0 => state.lasting_problem = None,
                 Ok(taken) => {
-                    report(&taken);
+                    warn_about_breaks(&taken);
                     (state.snapshot_reason, state.lasting_problem) = (None, None);
                     // Without a watch, nothing else would apply the log's retention.
                     if state.failures > 0 {
@@ -267,15 +276,15 @@ impl ChangeLogTask<'_> {
     }
 
     /// Opens a watch that continues the log.
-    async fn start(&self, state: &mut State) -> Result<ChangeLog, Interruption> {
+    async fn start_watch(&self, state: &mut TaskState) -> Result<ChangeLog, Interruption> {
         let (repository, log) = self.open(state).await?;
         let (disk, monitor, now) = (state.disk.clone(), self.monitor(), Timestamp::now);
         let node = self.node.clone();
-        let discover = move || node.runs(ORIGIN, Trigger::Schedule);
+        let discover = move || node.backup_settings(DEFAULT_ORIGIN, Trigger::Schedule);
         let found = disk.run("reading the node's files", discover).await?;
         let settings = found.map_err(|_| Interruption::NotReady)?.main.into();
         let Some(reason) = state.snapshot_reason.clone() else {
-            let connected = Connected::new(log.clone(), settings, now, &disk).await?;
+            let connected = FollowerConnection::new(log.clone(), settings, now, &disk).await?;
             state.follower = Some(connected.replay().await?);
             return Ok(log);
         };
@@ -287,14 +296,14 @@ impl ChangeLogTask<'_> {
             return Err(Interruption::RateLimited(delay));
         }
         tokio::time::sleep(delay).await;
-        let connected = Connected::new(log.clone(), settings, now, &disk).await?;
+        let connected = FollowerConnection::new(log.clone(), settings, now, &disk).await?;
         let _turn = match self.writes.try_lock() {
             Ok(turn) => turn,
             Err(_) => {
                 let turn = self.writes.lock().await;
                 // The backup that just finished may contain changes that etcd has since compacted.
-                let mut reads = self.state.repository_reads();
-                self.state.look_again();
+                let mut reads = self.state.subscribe_to_scans();
+                self.state.request_scan();
                 let _ = tokio::time::timeout(MAX_SILENT_DELAY, reads.changed()).await;
                 self.open(state).await?;
                 turn
@@ -304,57 +313,64 @@ impl ChangeLogTask<'_> {
         let began = Instant::now();
         let caught_up = connected.catch_up(&repository, &monitor).await;
         state.limit.record(began, began.elapsed());
-        let lasting = caught_up.as_ref().err().filter(|error| error.is_lasting());
-        state.lasting_problem = lasting.map(text_of);
+        let lasting = caught_up
+            .as_ref()
+            .err()
+            .filter(|error| error.is_persistent());
+        state.lasting_problem = lasting.map(problem_message);
         let (follower, taken) = caught_up?;
-        report(&taken);
+        warn_about_breaks(&taken);
         (state.follower, state.snapshot_reason) = (Some(follower), None);
         Ok(log)
     }
 
-    async fn tidy(&self, log: &ChangeLog, disk: &Disk) -> Result<(), ChangeLogError> {
-        let log = log.clone().without(self.state.left_out_of_changes());
-        let (reserve, until) = (self.node.reserve_bytes, Instant::now() + MERGE_TIME);
-        tidy(&log, reserve, Timestamp::now, until, disk, &self.monitor()).await
+    async fn tidy(&self, log: &ChangeLog, disk: &DiskWatchdog) -> Result<(), ChangeLogError> {
+        let log = log
+            .clone()
+            .with_excluded_prefixes(self.state.change_log_exclusions());
+        let (reserve, until) = (self.node.reserve_bytes, Instant::now() + MERGE_TIME_BUDGET);
+        run_maintenance(&log, reserve, Timestamp::now, until, disk, &self.monitor()).await
     }
 
     fn monitor(&self) -> SharedMonitor {
-        Arc::new(UntilStopped(self.stop.clone(), Silent))
+        Arc::new(UntilStopped(self.stop.clone(), NoopMonitor))
     }
 
     /// Returns the pending flush requests from commands.
-    async fn wishes(&self, state: &State) -> Wishes {
+    async fn flush_requests(&self, state: &TaskState) -> SyncRequests {
         let path = self.backup_path.to_path_buf();
-        let list = move || Some(ChangeLog::of(&Repository::open(&path).ok()?).wishes());
+        let list = move || {
+            Some(ChangeLog::for_repository(&Repository::open(&path).ok()?).pending_sync_requests())
+        };
         let wishes = state.disk.run("reading the change log", list).await;
         wishes.ok().flatten().unwrap_or_default()
     }
 
-    fn report_problem(&self, state: &mut State, error: &ChangeLogError) {
-        let problem = text_of(error);
+    fn report_problem(&self, state: &mut TaskState, error: &ChangeLogError) {
+        let problem = problem_message(error);
         if state.logged.as_ref() != Some(&problem) {
             tracing::warn!(
                 "cannot update the change log: {problem}; retrying (backups are not affected)"
             );
         }
         state.logged = Some(problem.clone());
-        self.state.change_log_ended(Some(problem));
+        self.state.set_change_log_problem(Some(problem));
     }
 }
 
 /// Cancels the watch, and writes the changes that it has delivered.
-async fn close(state: &mut State) {
+async fn close_watch(state: &mut TaskState) {
     let Some(follower) = state.follower.take() else {
         return;
     };
     match follower.close().await {
-        Ok(taken) => report(&taken),
+        Ok(taken) => warn_about_breaks(&taken),
         // The next attempt reads these changes again, and reports the problem if it persists.
         Err(error) => tracing::debug!("cannot flush pending changes to the change log: {error}"),
     }
 }
 
-async fn answer(wishes: Wishes, problem: Option<String>, disk: &Disk) {
+async fn answer_flush_requests(wishes: SyncRequests, problem: Option<String>, disk: &DiskWatchdog) {
     if !wishes.is_empty() {
         let answer = move || wishes.answer(problem.as_deref());
         // If the disk hangs, the command times out and reports that.
@@ -362,7 +378,7 @@ async fn answer(wishes: Wishes, problem: Option<String>, disk: &Disk) {
     }
 }
 
-fn report(taken: &Taken) {
+fn warn_about_breaks(taken: &IngestSummary) {
     if taken.is_new_life {
         tracing::warn!(
             "etcd was restored, reset or replaced by a different cluster. The change log will \
@@ -381,12 +397,12 @@ fn report(taken: &Taken) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use disk::DiskHangs;
+    use disk::DiskHangError;
 
     #[test]
-    fn a_disk_that_hangs_for_long_is_reported_once() {
+    fn disk_hang_message_omits_duration() {
         let hangs = |seconds| {
-            text_of(&ChangeLogError::DiskHangs(DiskHangs {
+            problem_message(&ChangeLogError::DiskHangs(DiskHangError {
                 what: "writing",
                 for_at_least: Duration::from_secs(seconds),
             }))

@@ -1,14 +1,14 @@
 //! Defragments the local member during the configured maintenance window.
 
-use crate::plan::ORIGIN;
+use crate::plan::DEFAULT_ORIGIN;
 use crate::state::ServerState;
-use backup::node::{NodeOptions, NodeProblem};
-use disk::Disk;
-use etcd_space::{OwnTurn, Place, defragment_own};
+use backup::node::{NodeDiscoveryError, NodeOptions};
+use disk::DiskWatchdog;
+use etcd_space::{AutoDefragOutcome, SpaceTarget, auto_defragment};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use policy::metadata::Trigger;
-use policy::schedule::defrag_window::Window;
+use policy::schedule::defrag_window::DefragWindow;
 use policy::schedule::freshness::Freshness;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,17 +18,17 @@ use text::escape::size;
 use tokio::sync::Mutex;
 
 /// The length in seconds of each member's time slot.
-const PART_S: u32 = 60;
+const SLOT_SECONDS: u32 = 60;
 /// The server only starts a defragmentation that it expects to take a few seconds.
-const ENDS_WITHIN: Duration = Duration::from_secs(60);
+const OVERDUE_AFTER: Duration = Duration::from_secs(60);
 
 /// Returns the slot length, which tests can override in debug builds.
-fn part_s() -> u32 {
+fn slot_seconds() -> u32 {
     #[cfg(debug_assertions)]
     if let Ok(seconds) = std::env::var("LIFEBOAT_TEST_DEFRAGMENT_PART_S") {
         return seconds.parse().unwrap_or(1);
     }
-    PART_S
+    SLOT_SECONDS
 }
 
 pub(crate) struct Defragmenter<'s> {
@@ -38,19 +38,19 @@ pub(crate) struct Defragmenter<'s> {
     /// Held while the repository is modified.
     pub(crate) writes: &'s Arc<Mutex<()>>,
     /// The window set by the flag. The annotation on the `Backup` takes precedence.
-    pub(crate) window: Option<Window>,
+    pub(crate) window: Option<DefragWindow>,
     pub(crate) zone: &'s TimeZone,
 }
 
 impl Defragmenter<'_> {
     /// Never returns.
     pub(crate) async fn run(&self) {
-        let part_s = part_s();
+        let part_s = slot_seconds();
         // Poll several times during the first half of each slot.
         let look_every = Duration::from_secs(part_s.into()) / 5;
         loop {
             tokio::time::sleep(look_every).await;
-            if !self.is_time() {
+            if !self.may_defragment() {
                 continue;
             }
             // Defragmentation and this server's backups must not overlap.
@@ -61,43 +61,50 @@ impl Defragmenter<'_> {
             let state = self.state.clone();
             // Use a separate task, because etcd keeps defragmenting even if the plan changes.
             let work = tokio::spawn(async move {
-                take_turn(node, backup_path, &state, part_s).await;
+                defragment_if_needed(node, backup_path, &state, part_s).await;
                 drop(turn);
             });
             let _ = work.await;
         }
     }
 
-    fn is_time(&self) -> bool {
+    fn may_defragment(&self) -> bool {
         let state = &self.state.defragment;
         let Some(window) = state.window().or(self.window) else {
-            state.has_room();
+            state.clear_problem();
             return false;
         };
         let now = Timestamp::now();
         let is_calm = || {
-            let view = self.state.view(now);
+            let view = self.state.status(now);
             // Require a fresh backup in case the database is corrupted, and yield to a restore.
             matches!(view.freshness, Some(Freshness::Fresh { .. })) && view.kept.waits.is_none()
         };
         window.contains(now.to_zoned(self.zone.clone()).time())
-            && !state.rests()
-            && self.state.reports()
+            && !state.is_cooling_down()
+            && self.state.is_active()
             && is_calm()
     }
 }
 
-async fn take_turn(node: NodeOptions, backup_path: PathBuf, state: &ServerState, part_s: u32) {
+async fn defragment_if_needed(
+    node: NodeOptions,
+    backup_path: PathBuf,
+    state: &ServerState,
+    part_s: u32,
+) {
     let reading = move || {
-        Ok::<_, NodeProblem>(Place {
+        Ok::<_, NodeDiscoveryError>(SpaceTarget {
             platform: node.platform()?,
-            run: node.runs(ORIGIN, Trigger::Schedule)?.main,
+            run: node
+                .backup_settings(DEFAULT_ORIGIN, Trigger::Schedule)?
+                .main,
             backup_path,
             quota_bytes: None,
         })
     };
     // Backup runs report errors in reading these files.
-    let disk = Disk::default();
+    let disk = DiskWatchdog::default();
     let Ok(Ok(place)) = disk.run("reading the node's files", reading).await else {
         return;
     };
@@ -106,39 +113,39 @@ async fn take_turn(node: NodeOptions, backup_path: PathBuf, state: &ServerState,
         if state.defragment.last().problem.as_ref() != Some(&problem) {
             tracing::warn!("{problem}");
         }
-        state.defragment.failed(problem);
+        state.defragment.record_failure(problem);
     };
-    let mut work = std::pin::pin!(defragment_own(&place, part_s));
-    let done = match tokio::time::timeout(ENDS_WITHIN, &mut work).await {
+    let mut work = std::pin::pin!(auto_defragment(&place, part_s));
+    let done = match tokio::time::timeout(OVERDUE_AFTER, &mut work).await {
         Ok(done) => done,
         Err(_) => {
             failed(format!(
                 "the operation has not finished after {}s and is blocking backups; check \
                  the etcd disk",
-                ENDS_WITHIN.as_secs()
+                OVERDUE_AFTER.as_secs()
             ));
             work.await
         }
     };
     match done {
-        Ok(OwnTurn::NotNow) => {}
-        Ok(OwnTurn::NothingToDo) => state.defragment.has_room(),
-        Ok(OwnTurn::Forbidden(obstacles)) => {
+        Ok(AutoDefragOutcome::NotNow) => {}
+        Ok(AutoDefragOutcome::NothingToDo) => state.defragment.clear_problem(),
+        Ok(AutoDefragOutcome::Forbidden(obstacles)) => {
             let obstacles: Vec<_> = obstacles.iter().map(ToString::to_string).collect();
             failed(obstacles.join("; "));
         }
-        Ok(OwnTurn::Shrunk(shrunk)) => {
+        Ok(AutoDefragOutcome::Shrunk(shrunk)) => {
             tracing::info!(
                 took_ms = shrunk.took.as_millis(),
                 "defragmented the etcd member on this node: database size is now {} (was {})",
                 size(shrunk.after_bytes),
                 size(shrunk.before_bytes)
             );
-            state.defragment.ended();
+            state.defragment.record_success();
         }
         Err(problem) => {
             failed(with_causes(&problem));
-            state.defragment.rest();
+            state.defragment.start_cooldown();
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Rereads one retained backup per day to detect corruption.
 
 use backup::stop::{Stop, UntilStopped};
-use disk::Disk;
-use disk::progress::Silent;
+use disk::DiskWatchdog;
+use disk::progress::NoopMonitor;
 use jiff::Timestamp;
 use repository::directory::{Repository, RepositoryError};
 use repository::verify::scrub::{ScrubError, ScrubResult, Scrubber};
@@ -13,11 +13,11 @@ use tokio::sync::Mutex;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(15);
 /// Lets the disk rest after an error.
-const AFTER_ERROR: Duration = Duration::from_secs(3600);
+const ERROR_BACKOFF: Duration = Duration::from_secs(3600);
 /// The retry delay while another process, such as a user's command, has locked the repository.
-const AGAIN_AFTER: Duration = Duration::from_secs(5);
+const LOCK_RETRY_DELAY: Duration = Duration::from_secs(5);
 
-pub(crate) struct Scrub<'s> {
+pub(crate) struct ScrubTask<'s> {
     pub(crate) backup_path: &'s Path,
     pub(crate) stop: &'s Stop,
     /// Returns whether this server is known to be responsible for the repository.
@@ -29,7 +29,7 @@ pub(crate) struct Scrub<'s> {
     pub(crate) max_bytes_per_s: Option<u64>,
 }
 
-impl Scrub<'_> {
+impl ScrubTask<'_> {
     /// Never returns.
     pub(crate) async fn run(&self) {
         loop {
@@ -37,23 +37,23 @@ impl Scrub<'_> {
             if !(self.is_ours)() {
                 continue;
             }
-            match self.read_what_is_due().await {
+            match self.scrub_all_repositories().await {
                 Ok(()) | Err(ScrubError::Stopped | ScrubError::Removed) => {}
                 Err(error) => {
                     tracing::warn!("cannot scrub backups: {error}; will retry later");
-                    tokio::time::sleep(AFTER_ERROR).await;
+                    tokio::time::sleep(ERROR_BACKOFF).await;
                 }
             }
         }
     }
 
     /// Scrubs each of the node's repositories. An error in one does not stop the others.
-    async fn read_what_is_due(&self) -> Result<(), ScrubError> {
+    async fn scrub_all_repositories(&self) -> Result<(), ScrubError> {
         // Use a separate watchdog, so that a slow read of a bad sector does not block backup runs.
-        let disk = Disk::default();
+        let disk = DiskWatchdog::default();
         let path = self.backup_path.to_path_buf();
         let opening = move || match path.is_dir() {
-            true => Repository::open_own(&path)?.with_other_etcds(),
+            true => Repository::open_as_owner(&path)?.with_additional_etcds(),
             // The first backup run creates the directory.
             false => Ok(Vec::new()),
         };
@@ -62,10 +62,10 @@ impl Scrub<'_> {
             let scrubber = Scrubber {
                 repository,
                 disk: disk.clone(),
-                monitor: Arc::new(UntilStopped(self.stop.clone(), Silent)),
+                monitor: Arc::new(UntilStopped(self.stop.clone(), NoopMonitor)),
                 max_bytes_per_s: self.max_bytes_per_s,
             };
-            match self.read_due_of(&scrubber).await {
+            match self.scrub_repository(&scrubber).await {
                 // A deleted backup must not mask an error in the next repository.
                 Err(ScrubError::Removed) => {}
                 done => result = result.and(done),
@@ -74,24 +74,28 @@ impl Scrub<'_> {
         result
     }
 
-    async fn read_due_of(&self, scrubber: &Scrubber) -> Result<(), ScrubError> {
+    async fn scrub_repository(&self, scrubber: &Scrubber) -> Result<(), ScrubError> {
         let due = scrubber.due(Timestamp::now()).await?;
         if let Some(next) = due.next
-            && self.read(scrubber, &next).await? != ScrubResult::Whole
+            && self.scrub_backup(scrubber, &next).await? != ScrubResult::Whole
         {
             for name in due.others {
-                self.read(scrubber, &name).await?;
+                self.scrub_backup(scrubber, &name).await?;
             }
         }
         for name in due.damaged {
-            if let ScrubResult::Damaged { .. } = self.read(scrubber, &name).await? {
+            if let ScrubResult::Damaged { .. } = self.scrub_backup(scrubber, &name).await? {
                 break;
             }
         }
         Ok(())
     }
 
-    async fn read(&self, scrubber: &Scrubber, name: &str) -> Result<ScrubResult, ScrubError> {
+    async fn scrub_backup(
+        &self,
+        scrubber: &Scrubber,
+        name: &str,
+    ) -> Result<ScrubResult, ScrubError> {
         // Log the backup under the name that `list` shows.
         let path = scrubber.repository.root().join(name);
         let shown = path.strip_prefix(self.backup_path).unwrap_or(&path);
@@ -112,12 +116,12 @@ impl Scrub<'_> {
             // Keep this server from starting a backup run in the meantime.
             let turn = self.writes.lock().await;
             let now = Timestamp::now();
-            match scrubber.settle(name, damage.clone(), now).await {
+            match scrubber.repair_or_mark(name, damage.clone(), now).await {
                 Err(ScrubError::Repository(RepositoryError::Locked { .. })) => {}
                 found => break found?,
             }
             drop(turn);
-            tokio::time::sleep(AGAIN_AFTER).await;
+            tokio::time::sleep(LOCK_RETRY_DELAY).await;
         };
         match &found {
             ScrubResult::Whole => {

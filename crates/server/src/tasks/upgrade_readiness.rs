@@ -8,35 +8,35 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use text::causes::with_causes;
 use tokio::sync::oneshot;
-use upgrade_check::Answer;
+use upgrade_check::UpgradeReport;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(15);
 const CHECK_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// The retry delay after an error. The previous result is reported in the meantime.
-const AFTER_ERROR: Duration = Duration::from_secs(3600);
+const ERROR_BACKOFF: Duration = Duration::from_secs(3600);
 /// While there are findings, the check repeats after each backup so that a fix is noticed quickly,
 /// but it may take at most a twentieth of the time.
-const PART_OF_TIME: u32 = 20;
+const DUTY_CYCLE_DIVISOR: u32 = 20;
 /// Each check with unchanged findings doubles the delay until the next one.
 const MAX_DOUBLINGS: u32 = 16;
 
 /// Runs the upgrade check on the newest backup in a backup directory.
-pub type UpgradeCheck = fn(&Path) -> Result<Answer, Box<dyn Error + Send + Sync>>;
+pub type UpgradeCheckFn = fn(&Path) -> Result<UpgradeReport, Box<dyn Error + Send + Sync>>;
 
 /// Never returns.
-pub(crate) async fn watch(state: Arc<ServerState>, check: UpgradeCheck) {
+pub(crate) async fn check_periodically(state: Arc<ServerState>, check: UpgradeCheckFn) {
     let mut looked: Option<LastCheck> = None;
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let newest = state.newest_backup().map(|backup| backup.name);
-        let is_due = |look: &LastCheck| look.is_over(newest.as_deref());
+        let is_due = |look: &LastCheck| look.has_expired(newest.as_deref());
         let Some(name) = newest
             .clone()
             .filter(|_| looked.as_ref().is_none_or(is_due))
         else {
             continue;
         };
-        if !state.reports() {
+        if !state.is_active() {
             continue;
         }
         let looks = looked.as_ref().map_or(0, |look| look.looks);
@@ -46,12 +46,12 @@ pub(crate) async fn watch(state: Arc<ServerState>, check: UpgradeCheck) {
             backup: name,
             at: began,
             took: began.elapsed(),
-            is_bad: found.as_ref().map(UpgradeReadiness::is_bad),
+            is_bad: found.as_ref().map(UpgradeReadiness::needs_attention),
             looks: looks.saturating_add(1),
         });
         let Some(found) = found else { continue };
-        if state.next_upgrade_is(found.clone()) {
-            log(&found);
+        if state.set_upgrade_readiness(found.clone()) {
+            log_findings(&found);
             if let Some(look) = &mut looked {
                 look.looks = 0;
             }
@@ -70,13 +70,14 @@ struct LastCheck {
 }
 
 impl LastCheck {
-    fn is_over(&self, newest: Option<&str>) -> bool {
+    fn has_expired(&self, newest: Option<&str>) -> bool {
         let since = self.at.elapsed();
         match self.is_bad {
-            None => since >= AFTER_ERROR,
+            None => since >= ERROR_BACKOFF,
             Some(true) if newest != Some(&self.backup) => {
                 // Back off, because a problem that is not fixed within hours is probably known.
-                let pause = self.took * PART_OF_TIME * 2u32.pow(self.looks.min(MAX_DOUBLINGS));
+                let pause =
+                    self.took * DUTY_CYCLE_DIVISOR * 2u32.pow(self.looks.min(MAX_DOUBLINGS));
                 since >= pause.min(CHECK_INTERVAL)
             }
             Some(_) => since >= CHECK_INTERVAL,
@@ -85,7 +86,7 @@ impl LastCheck {
 }
 
 /// Runs the check on a low-priority thread, because it reads the entire backup.
-async fn run_check(check: UpgradeCheck, path: PathBuf) -> Option<UpgradeReadiness> {
+async fn run_check(check: UpgradeCheckFn, path: PathBuf) -> Option<UpgradeReadiness> {
     const LOWEST_PRIORITY: i32 = 19;
     let (done, found) = oneshot::channel();
     let looking = move || {
@@ -105,7 +106,7 @@ async fn run_check(check: UpgradeCheck, path: PathBuf) -> Option<UpgradeReadines
     }
 }
 
-fn log(found: &UpgradeReadiness) {
+fn log_findings(found: &UpgradeReadiness) {
     if let Some(problem) = &found.wrong_token {
         tracing::error!("{problem}");
     }

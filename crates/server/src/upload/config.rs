@@ -2,11 +2,11 @@
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
-use offsite::encryption::{KeyError, Recipients};
-use offsite::format::Keep;
+use offsite::encryption::{EncryptionKeyError, Recipients};
+use offsite::format::OffsiteRetention;
 use offsite::store::{StoreSettings, StoreUrl};
 use policy::schedule::cron::{Schedule, ScheduleError};
-use policy::schedule::uploads::Times;
+use policy::schedule::uploads::ZonedSchedule;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -27,24 +27,24 @@ pub enum UploadConfig {
 pub struct UploadPlan {
     pub place: StoreUrl,
     pub store: StoreSettings,
-    pub keys: PublicKeys,
-    pub times: Times,
-    pub keep: Keep,
+    pub keys: RecipientKeySource,
+    pub times: ZonedSchedule,
+    pub keep: OffsiteRetention,
 }
 
 /// The source of the public keys that off-site backups are encrypted to.
 #[derive(Debug)]
-pub enum PublicKeys {
+pub enum RecipientKeySource {
     /// A file that is reread for each upload.
     File(PathBuf),
     Given(Vec<String>),
 }
 
-impl PublicKeys {
-    pub fn recipients(&self) -> Result<Recipients, KeyError> {
+impl RecipientKeySource {
+    pub fn recipients(&self) -> Result<Recipients, EncryptionKeyError> {
         match self {
-            PublicKeys::File(path) => Recipients::read(path),
-            PublicKeys::Given(keys) => {
+            RecipientKeySource::File(path) => Recipients::read(path),
+            RecipientKeySource::Given(keys) => {
                 // One entry may hold an entire file, and YAML can fold its line breaks into spaces.
                 let lines = keys.iter().flat_map(|entry| entry.lines());
                 let lines = lines.filter(|line| !line.trim_start().starts_with('#'));
@@ -64,12 +64,15 @@ pub enum UploadScheduleError {
 }
 
 /// Parses an upload schedule, rejecting one that never runs.
-pub fn parse_upload_schedule(schedule: &str, zone: TimeZone) -> Result<Times, UploadScheduleError> {
+pub fn parse_upload_schedule(
+    schedule: &str,
+    zone: TimeZone,
+) -> Result<ZonedSchedule, UploadScheduleError> {
     let parsed = Schedule::parse(schedule)?;
     if parsed.next_after(Timestamp::now(), &zone).is_none() {
         return Err(UploadScheduleError::NeverDue(schedule.into()));
     }
-    Ok(Times {
+    Ok(ZonedSchedule {
         schedule: parsed,
         zone,
     })
@@ -78,20 +81,24 @@ pub fn parse_upload_schedule(schedule: &str, zone: TimeZone) -> Result<Times, Up
 #[cfg(test)]
 mod tests {
     use super::*;
-    use offsite::encryption::new_key;
+    use offsite::encryption::generate_key_pair;
 
     #[test]
-    fn a_file_with_several_public_keys_can_be_one_entry() {
-        let [first, second] = [new_key().1, new_key().1];
-        let apart = PublicKeys::Given(vec![first.clone(), second.clone()]);
+    fn one_entry_may_hold_several_public_keys() {
+        let [first, second] = [generate_key_pair().1, generate_key_pair().1];
+        let apart = RecipientKeySource::Given(vec![first.clone(), second.clone()]);
         assert!(apart.recipients().is_ok());
         for together in [
             format!("{first} {second}"),
             format!("# both\n{first}\n\n{second}\n"),
         ] {
-            assert!(PublicKeys::Given(vec![together]).recipients().is_ok());
+            assert!(
+                RecipientKeySource::Given(vec![together])
+                    .recipients()
+                    .is_ok()
+            );
         }
-        let broken = PublicKeys::Given(vec![format!("{first} {}", &second[1..])]);
+        let broken = RecipientKeySource::Given(vec![format!("{first} {}", &second[1..])]);
         let problem = broken.recipients().err().unwrap().to_string();
         assert!(problem.contains("line 2 of spec.recipients"), "{problem}");
     }

@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_upload_continues_when_backups_leave_no_break() {
+    fn continuous_backups_do_not_starve_upload() {
         let pause = UploadPause::new(Arc::default());
         pause.steps_left.store(3, Relaxed);
         pause.wait_unless(|| false);

@@ -1,14 +1,14 @@
 //! Watches the `OffsiteTarget` directly, so that no other component can redirect backups.
 
-use crate::upload::config::{PublicKeys, UploadConfig, UploadPlan, parse_upload_schedule};
-use cluster_api::offsite_target::{CopyLock, DEFAULT_COPY_SCHEDULE, OffsiteTargetSpec};
+use crate::upload::config::{RecipientKeySource, UploadConfig, UploadPlan, parse_upload_schedule};
+use cluster_api::offsite_target::{CopyLock, DEFAULT_UPLOAD_SCHEDULE, OffsiteTargetSpec};
 use cluster_client::watch::offsite_target::watch_target;
-use cluster_client::watch::single_object::Change;
+use cluster_client::watch::single_object::ObjectChange;
 use futures::StreamExt;
 use jiff::tz::TimeZone;
 use kube::Client;
-use offsite::format::Keep;
-use offsite::store::{Lock, StoreSettings, StoreUrl};
+use offsite::format::OffsiteRetention;
+use offsite::store::{ObjectLockMode, StoreSettings, StoreUrl};
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -29,9 +29,9 @@ impl TargetWatcher {
         let mut last = None;
         while let Some(change) = changes.next().await {
             match change {
-                Change::Is(spec) => self.take(Some(spec), &mut last),
-                Change::Gone => self.take(None, &mut last),
-                Change::Failed(problem) => tracing::warn!(
+                ObjectChange::Is(spec) => self.apply_spec(Some(spec), &mut last),
+                ObjectChange::Gone => self.apply_spec(None, &mut last),
+                ObjectChange::Failed(problem) => tracing::warn!(
                     "cannot watch OffsiteTarget/default: {problem}; using its last known state"
                 ),
             }
@@ -40,7 +40,11 @@ impl TargetWatcher {
 
     /// Publishes the configuration for `spec` if it has changed. Publishing cancels an upload in
     /// progress, so an annotation change or a restarted watch must not trigger it.
-    fn take(&self, spec: Option<OffsiteTargetSpec>, last: &mut Option<Option<OffsiteTargetSpec>>) {
+    fn apply_spec(
+        &self,
+        spec: Option<OffsiteTargetSpec>,
+        last: &mut Option<Option<OffsiteTargetSpec>>,
+    ) {
         if last.as_ref() == Some(&spec) {
             return;
         }
@@ -83,15 +87,15 @@ fn plan(spec: &OffsiteTargetSpec, credentials: Option<PathBuf>) -> Result<Upload
     let zone = TimeZone::get(&zone).map_err(|_| {
         format!("spec.timeZone {zone:?} is not an IANA time zone; use a name such as Europe/Berlin")
     })?;
-    let times = parse_upload_schedule(&or(&spec.schedule, DEFAULT_COPY_SCHEDULE), zone)
+    let times = parse_upload_schedule(&or(&spec.schedule, DEFAULT_UPLOAD_SCHEDULE), zone)
         .map_err(|error| format!("spec.schedule: {error}"))?;
-    let keys = PublicKeys::Given(spec.recipients.clone());
+    let keys = RecipientKeySource::Given(spec.recipients.clone());
     keys.recipients().map_err(|error| error.to_string())?;
     let keep = match spec.keep {
-        None => Keep::default(),
+        None => OffsiteRetention::default(),
         Some(keep) => {
             let number = |value: i32| u32::try_from(value).unwrap_or_default();
-            let keep = Keep {
+            let keep = OffsiteRetention {
                 hours: number(keep.hours),
                 days: number(keep.days),
                 weeks: number(keep.weeks),
@@ -103,9 +107,9 @@ fn plan(spec: &OffsiteTargetSpec, credentials: Option<PathBuf>) -> Result<Upload
         }
     };
     let lock = match spec.lock.unwrap_or_default() {
-        CopyLock::None => Lock::None,
-        CopyLock::Governance => Lock::Governance,
-        CopyLock::Compliance => Lock::Compliance,
+        CopyLock::None => ObjectLockMode::None,
+        CopyLock::Governance => ObjectLockMode::Governance,
+        CopyLock::Compliance => ObjectLockMode::Compliance,
         CopyLock::Other => {
             return Err(
                 "spec.lock has a value that this version of etcd-lifeboat does not support; use \
@@ -137,7 +141,7 @@ mod tests {
     use std::sync::LazyLock;
 
     fn target() -> OffsiteTargetSpec {
-        static KEY: LazyLock<String> = LazyLock::new(|| offsite::encryption::new_key().1);
+        static KEY: LazyLock<String> = LazyLock::new(|| offsite::encryption::generate_key_pair().1);
         OffsiteTargetSpec {
             url: "s3://backups/etcd".into(),
             recipients: vec![KEY.clone()],
@@ -146,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn only_another_specification_ends_a_copy_that_is_being_made() {
+    fn only_spec_change_cancels_upload() {
         let followed = TargetWatcher {
             node: "a".into(),
             credentials: None,
@@ -165,22 +169,22 @@ mod tests {
             (None, true),
             (None, false),
         ] {
-            followed.take(spec, &mut last);
+            followed.apply_spec(spec, &mut last);
             assert_eq!(seen.has_changed().unwrap(), is_new);
             seen.borrow_and_update();
         }
     }
 
     #[test]
-    fn a_target_needs_only_a_url_and_keys() {
+    fn target_requires_only_url_and_recipients() {
         let plan = plan(&target(), None).unwrap();
         assert_eq!(plan.place.to_string(), "s3://backups/etcd");
-        assert_eq!(plan.keep, Keep::default());
+        assert_eq!(plan.keep, OffsiteRetention::default());
         assert_eq!(plan.store, StoreSettings::default());
     }
 
     #[test]
-    fn what_is_wrong_with_a_target_is_named_with_its_field() {
+    fn validation_errors_name_the_field() {
         type Change = fn(&mut OffsiteTargetSpec);
         let changes: [(Change, &str); 8] = [
             (|spec| spec.url = "backups".into(), "spec.url"),

@@ -3,22 +3,22 @@
 //! Uploads run on a separate thread, so an unresponsive store cannot delay or fail a backup.
 
 use crate::state::ServerState;
-use crate::state::uploads::{CheckedCopies, CopiedBackup, OffsiteState};
+use crate::state::uploads::{OffsiteCheckStatus, OffsiteState, UploadedBackup};
 use crate::upload::config::{UploadConfig, UploadPlan};
 use crate::upload::pause::UploadPause;
 use backup::stop::Stop;
-use disk::progress::Monitor;
+use disk::progress::ProgressMonitor;
 use jiff::{SignedDuration, Timestamp};
-use offsite::LastCopy;
+use offsite::LastUpload;
 use offsite::encryption::Recipients;
-use offsite::format::Key;
-use offsite::upload::health::Health;
-use offsite::upload::latest_backup::{FormerCopies, NodeCopies, Signed};
-use offsite::upload::logbook::log_copy;
-use offsite::upload_error::CopyError;
+use offsite::format::OffsiteKey;
+use offsite::upload::health::OffsiteHealth;
+use offsite::upload::latest_backup::{FinalBackupUploads, NodeUploadReport, NodeUploader};
+use offsite::upload::logbook::log_upload;
+use offsite::upload_error::UploadError;
 use policy::schedule::scheduler::retry_delay;
 use policy::schedule::uploads::is_due;
-use repository::directory::time_of_name;
+use repository::directory::parse_backup_time;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -28,13 +28,13 @@ use tokio::sync::{Mutex, watch};
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// A backup whose name is this far ahead of its start time was named to sort after one taken while
 /// the clock was wrong.
-const NAMES_DIFFER: SignedDuration = SignedDuration::from_hours(1);
-const FIRST_LOOK: Duration = Duration::from_secs(1);
+const MAX_NAME_SKEW: SignedDuration = SignedDuration::from_hours(1);
+const INITIAL_DELAY: Duration = Duration::from_secs(1);
 /// How often the node checks that the store still has its backups, even with nothing to upload.
-const CHECK_EACH: SignedDuration = SignedDuration::from_hours(24);
+const CHECK_INTERVAL: SignedDuration = SignedDuration::from_hours(24);
 /// The minimum time slice for uploading backups of previous clusters. Without it, a frequent
 /// schedule would keep them from ever finishing.
-const SHORTEST_TURN: Duration = Duration::from_secs(10 * 60);
+const MIN_TIME_SLICE: Duration = Duration::from_secs(10 * 60);
 
 #[derive(Clone)]
 pub(crate) struct Uploader {
@@ -63,7 +63,7 @@ impl UploadMonitor {
     }
 }
 
-impl Monitor for UploadMonitor {
+impl ProgressMonitor for UploadMonitor {
     fn step(&self, _: &'static str, _: u64) {}
 
     fn advance(&self, _: u64) -> ControlFlow<()> {
@@ -76,19 +76,19 @@ impl Monitor for UploadMonitor {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Due {
+enum DueAction {
     /// Upload the newest backup.
     Copy,
     /// Check that the store still has the off-site backups. The next upload may be a week away.
     Look,
 }
 
-impl Due {
-    fn of(is_copy_due: bool, listed_at: Option<Timestamp>, now: Timestamp) -> Option<Self> {
-        let must_look = listed_at.is_some_and(|at| now.duration_since(at).abs() >= CHECK_EACH);
+impl DueAction {
+    fn select(is_copy_due: bool, listed_at: Option<Timestamp>, now: Timestamp) -> Option<Self> {
+        let must_look = listed_at.is_some_and(|at| now.duration_since(at).abs() >= CHECK_INTERVAL);
         match is_copy_due {
-            true => Some(Due::Copy),
-            false => must_look.then_some(Due::Look),
+            true => Some(DueAction::Copy),
+            false => must_look.then_some(DueAction::Look),
         }
     }
 }
@@ -105,7 +105,7 @@ impl Uploader {
                     state.problem = Some(problem);
                     self.state.update_offsite(|now| *now = Some(state));
                 }
-                UploadConfig::Enabled(plan) => self.copy_by(&plan).await,
+                UploadConfig::Enabled(plan) => self.run_plan(&plan).await,
             }
             tokio::select! {
                 () = self.stop.wait() => {}
@@ -118,24 +118,24 @@ impl Uploader {
     }
 
     /// Uploads according to `plan` until the server is stopped or the configuration changes.
-    async fn copy_by(&self, plan: &Arc<UploadPlan>) {
+    async fn run_plan(&self, plan: &Arc<UploadPlan>) {
         let state = OffsiteState::new(plan.place.to_string(), Some(plan.times.clone()));
         self.state.update_offsite(|now| *now = Some(state));
         let (known, path) = (plan.clone(), self.backup_path.clone());
         let mut wanted = self.wanted.clone();
         // The disk that holds the upload state can hang.
         let before = tokio::select! {
-            before = tokio::task::spawn_blocking(move || last(&known, &path)) => before,
+            before = tokio::task::spawn_blocking(move || load_last_upload(&known, &path)) => before,
             () = self.stop.wait() => return,
             Ok(()) = wanted.changed() => return,
         };
         if let Ok(Some((last, health))) = before {
-            self.change(|state| {
+            self.update_state(|state| {
                 state.last = Some(last);
-                state.checked = checked(&health);
+                state.checked = check_status(&health);
             });
         }
-        let mut wait = FIRST_LOOK;
+        let mut wait = INITIAL_DELAY;
         let mut failures = 0;
         loop {
             tokio::select! {
@@ -144,19 +144,19 @@ impl Uploader {
                 Ok(()) = wanted.changed() => return,
             }
             wait = POLL_INTERVAL;
-            let Some(due) = self.due(plan) else {
+            let Some(due) = self.due_action(plan) else {
                 continue;
             };
             let (plan_now, path) = (plan.clone(), self.backup_path.clone());
-            let monitor = self.between(None);
+            let monitor = self.new_monitor(None);
             let copying = move || {
-                let copied = copy_newest(due, &plan_now, &path, &monitor);
+                let copied = upload_or_check(due, &plan_now, &path, &monitor);
                 let problem = match &copied {
                     // A canceled upload is not a failure.
                     Err(_) if monitor.must_end() => None,
                     copied => {
                         let copied = copied.as_ref().map_err(String::as_str);
-                        log_copy(&path, &plan_now.place.to_string(), copied)
+                        log_upload(&path, &plan_now.place.to_string(), copied)
                     }
                 };
                 if let Some(problem) = problem {
@@ -164,34 +164,34 @@ impl Uploader {
                 }
                 // An older backup may have been uploaded in place of a corrupt one.
                 copied.map_err(|problem| {
-                    let last = last(&plan_now, &path).map(|(last, _)| Box::new(last));
-                    Failure { problem, last }
+                    let last = load_last_upload(&plan_now, &path).map(|(last, _)| Box::new(last));
+                    UploadFailure { problem, last }
                 })
             };
             let copied = tokio::select! {
                 copied = tokio::task::spawn_blocking(copying) => copied,
                 () = self.stop.wait() => return,
             };
-            let ended = |error: tokio::task::JoinError| Failure {
+            let ended = |error: tokio::task::JoinError| UploadFailure {
                 problem: error.to_string(),
                 last: None,
             };
             match copied.map_err(ended).flatten() {
                 Ok(signed) => {
                     failures = 0;
-                    self.succeeded(signed, plan);
-                    self.copy_former(plan).await;
+                    self.record_success(signed, plan);
+                    self.upload_previous_clusters(plan).await;
                 }
                 Err(_) if self.stop.wanted() || wanted.has_changed().unwrap_or(false) => return,
                 Err(failure) => {
                     failures += 1;
-                    wait = self.failed(failure, failures, plan);
+                    wait = self.record_failure(failure, failures, plan);
                 }
             }
         }
     }
 
-    fn between(&self, until: Option<Instant>) -> UploadMonitor {
+    fn new_monitor(&self, until: Option<Instant>) -> UploadMonitor {
         UploadMonitor {
             stop: self.stop.clone(),
             pause: UploadPause::new(self.writes.clone()),
@@ -202,12 +202,12 @@ impl Uploader {
 
     /// Uploads the last backup of each previous cluster. Yields when the next regular upload is due
     /// and resumes after it.
-    async fn copy_former(&self, plan: &Arc<UploadPlan>) {
+    async fn upload_previous_clusters(&self, plan: &Arc<UploadPlan>) {
         let now = Timestamp::now();
         let due = plan.times.schedule.next_after(now, &plan.times.zone);
         let wait = due.and_then(|due| Duration::try_from(due.duration_since(now)).ok());
-        let until = Instant::now().checked_add(wait.unwrap_or_default().max(SHORTEST_TURN));
-        let monitor = self.between(until);
+        let until = Instant::now().checked_add(wait.unwrap_or_default().max(MIN_TIME_SLICE));
+        let monitor = self.new_monitor(until);
         let (plan, path) = (plan.clone(), self.backup_path.clone());
         let copying = move || copy_former(&plan, &path, &monitor);
         let copied = tokio::select! {
@@ -225,7 +225,7 @@ impl Uploader {
             Ok(former) => {
                 for (backup, copied) in former {
                     match copied {
-                        Err(CopyError::Stopped) => {}
+                        Err(UploadError::Stopped) => {}
                         Err(error) => failed(error.to_string()),
                         Ok(copied) => {
                             if copied.copy.backup != backup {
@@ -242,7 +242,7 @@ impl Uploader {
                                 expires = %copied.expires,
                                 "uploaded a backup taken before etcd was reset or restored"
                             );
-                            self.change(|state| state.sent_bytes += copied.sent_bytes);
+                            self.update_state(|state| state.sent_bytes += copied.sent_bytes);
                         }
                     }
                 }
@@ -250,7 +250,7 @@ impl Uploader {
         }
     }
 
-    fn change(&self, change: impl FnOnce(&mut OffsiteState)) {
+    fn update_state(&self, change: impl FnOnce(&mut OffsiteState)) {
         self.state.update_offsite(|state| {
             if let Some(state) = state {
                 change(state);
@@ -258,31 +258,31 @@ impl Uploader {
         });
     }
 
-    fn due(&self, plan: &UploadPlan) -> Option<Due> {
+    fn due_action(&self, plan: &UploadPlan) -> Option<DueAction> {
         let now = Timestamp::now();
-        let view = self.state.view(now);
-        self.change(|state| state.look_at(&view.kept));
+        let view = self.state.status(now);
+        self.update_state(|state| state.update_pending(&view.kept));
         let newest = view.kept.entries.first();
         let started_at = newest.map(|backup| backup.record.started_at);
-        let newest = newest.and_then(|backup| time_of_name(&backup.name));
+        let newest = newest.and_then(|backup| parse_backup_time(&backup.name));
         let state = view.offsite.map(|(state, _)| state);
         let listed_at = state.as_ref().and_then(|state| state.checked.listed_at);
         let copied = state.and_then(|state| state.last);
         let copied_at = copied.as_ref().map(|copied| copied.copied_at);
-        let copied = copied.and_then(|copied| time_of_name(&copied.name));
-        let newest = newest.filter(|_| self.state.reports())?;
+        let copied = copied.and_then(|copied| parse_backup_time(&copied.name));
+        let newest = newest.filter(|_| self.state.is_active())?;
         // If the clock was ever ahead, backup names stay ahead until real time catches up.
         let (newest, copied) = match started_at {
-            Some(started_at) if newest.duration_since(started_at) > NAMES_DIFFER => {
+            Some(started_at) if newest.duration_since(started_at) > MAX_NAME_SKEW => {
                 (started_at, copied_at)
             }
             _ => (newest, copied),
         };
-        Due::of(is_due(&plan.times, newest, copied, now), listed_at, now)
+        DueAction::select(is_due(&plan.times, newest, copied, now), listed_at, now)
     }
 
-    fn succeeded(&self, signed: Signed, plan: &UploadPlan) {
-        let Signed {
+    fn record_success(&self, signed: NodeUploadReport, plan: &UploadPlan) {
+        let NodeUploadReport {
             copied,
             signer,
             decrypted_at,
@@ -291,14 +291,14 @@ impl Uploader {
         for warning in warnings {
             tracing::warn!("{warning}");
         }
-        let checked = checked(&copied.health);
-        let Some(key) = Key::parse_short(&copied.copy.manifest) else {
+        let checked = check_status(&copied.health);
+        let Some(key) = OffsiteKey::parse_relative(&copied.copy.manifest) else {
             return;
         };
         // If the backup already existed, this was only a check and nothing was missing.
         let is_new = !copied.existed;
         let sent_bytes = is_new.then_some(copied.sent_bytes);
-        let last = copied_backup(copied.copy, &key, sent_bytes);
+        let last = uploaded_backup(copied.copy, &key, sent_bytes);
         if is_new {
             tracing::info!(
                 backup = last.name,
@@ -309,7 +309,7 @@ impl Uploader {
                 "off-site backup uploaded"
             );
         }
-        self.change(|state| {
+        self.update_state(|state| {
             if state.checked.problem != checked.problem
                 && let Some(problem) = &checked.problem
             {
@@ -335,8 +335,8 @@ impl Uploader {
     }
 
     /// Reports a failure and returns the retry delay.
-    fn failed(&self, failure: Failure, failures: u32, plan: &UploadPlan) -> Duration {
-        let Failure { problem, last } = failure;
+    fn record_failure(&self, failure: UploadFailure, failures: u32, plan: &UploadPlan) -> Duration {
+        let UploadFailure { problem, last } = failure;
         let period = plan
             .times
             .schedule
@@ -347,7 +347,7 @@ impl Uploader {
             retry_s = retry.as_secs(),
             "off-site upload failed: {problem}; local backups are not affected"
         );
-        self.change(|state| {
+        self.update_state(|state| {
             state.problem = Some(problem);
             state.failures += 1;
             if let Some(last) = last {
@@ -359,17 +359,17 @@ impl Uploader {
 }
 
 /// A failed upload, along with the last backup that was uploaded successfully.
-struct Failure {
+struct UploadFailure {
     problem: String,
-    last: Option<Box<CopiedBackup>>,
+    last: Option<Box<UploadedBackup>>,
 }
 
-fn node<'n>(
+fn node_uploads<'n>(
     plan: &UploadPlan,
     backup_path: &'n Path,
     recipients: Option<&'n Recipients>,
-) -> NodeCopies<'n> {
-    NodeCopies {
+) -> NodeUploader<'n> {
+    NodeUploader {
         backup_path,
         recipients,
         keep: plan.keep,
@@ -377,13 +377,16 @@ fn node<'n>(
 }
 
 /// Reads the last uploaded backup and the health of all off-site backups from the state on disk.
-fn last(plan: &UploadPlan, backup_path: &Path) -> Option<(CopiedBackup, Health)> {
-    let (last, key, health) = node(plan, backup_path, None).last(&plan.place)?;
-    Some((copied_backup(last, &key, None), health))
+fn load_last_upload(
+    plan: &UploadPlan,
+    backup_path: &Path,
+) -> Option<(UploadedBackup, OffsiteHealth)> {
+    let (last, key, health) = node_uploads(plan, backup_path, None).last_upload(&plan.place)?;
+    Some((uploaded_backup(last, &key, None), health))
 }
 
-fn checked(health: &Health) -> CheckedCopies {
-    CheckedCopies {
+fn check_status(health: &OffsiteHealth) -> OffsiteCheckStatus {
+    OffsiteCheckStatus {
         listed_at: health.listed_at,
         read_at: health.read_at,
         lost: health.lost.len() as u64,
@@ -393,21 +396,21 @@ fn checked(health: &Health) -> CheckedCopies {
 }
 
 /// Performs the due upload or check. Rereads the keys and credentials, which may have changed.
-fn copy_newest(
-    due: Due,
+fn upload_or_check(
+    due: DueAction,
     plan: &UploadPlan,
     backup_path: &Path,
-    monitor: &dyn Monitor,
-) -> Result<Signed, String> {
+    monitor: &dyn ProgressMonitor,
+) -> Result<NodeUploadReport, String> {
     let recipients = plan.keys.recipients().map_err(|error| error.to_string())?;
     let store = plan
         .place
         .open(&plan.store)
         .map_err(|error| error.to_string())?;
-    let node = node(plan, backup_path, Some(&recipients));
+    let node = node_uploads(plan, backup_path, Some(&recipients));
     let copied = match due {
-        Due::Copy => node.copy(&*store, monitor),
-        Due::Look => node.check(&*store, monitor),
+        DueAction::Copy => node.upload_latest(&*store, monitor),
+        DueAction::Look => node.check_and_repair(&*store, monitor),
     };
     copied.map_err(|error| error.to_string())
 }
@@ -415,19 +418,20 @@ fn copy_newest(
 fn copy_former(
     plan: &UploadPlan,
     backup_path: &Path,
-    monitor: &dyn Monitor,
-) -> Result<FormerCopies, String> {
+    monitor: &dyn ProgressMonitor,
+) -> Result<FinalBackupUploads, String> {
     let recipients = plan.keys.recipients().map_err(|error| error.to_string())?;
     let store = plan
         .place
         .open(&plan.store)
         .map_err(|error| error.to_string())?;
-    let copied = node(plan, backup_path, Some(&recipients)).copy_former(&*store, monitor);
+    let copied =
+        node_uploads(plan, backup_path, Some(&recipients)).upload_final_backups(&*store, monitor);
     copied.map_err(|error| error.to_string())
 }
 
-fn copied_backup(last: LastCopy, key: &Key, sent_bytes: Option<u64>) -> CopiedBackup {
-    CopiedBackup {
+fn uploaded_backup(last: LastUpload, key: &OffsiteKey, sent_bytes: Option<u64>) -> UploadedBackup {
+    UploadedBackup {
         name: last.backup,
         revision: last.revision,
         copied_at: last.copied_at,
@@ -442,12 +446,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_weekly_schedule_stays_one_though_the_node_looks_at_its_copies_each_day() {
+    fn daily_check_does_not_trigger_upload() {
         let now: Timestamp = "2026-12-22T00:00:00Z".parse().unwrap();
         let yesterday = Some(now - SignedDuration::from_hours(24));
-        assert_eq!(Due::of(false, yesterday, now), Some(Due::Look));
-        assert_eq!(Due::of(true, yesterday, now), Some(Due::Copy));
-        assert_eq!(Due::of(false, Some(now), now), None);
-        assert_eq!(Due::of(false, None, now), None);
+        assert_eq!(
+            DueAction::select(false, yesterday, now),
+            Some(DueAction::Look)
+        );
+        assert_eq!(
+            DueAction::select(true, yesterday, now),
+            Some(DueAction::Copy)
+        );
+        assert_eq!(DueAction::select(false, Some(now), now), None);
+        assert_eq!(DueAction::select(false, None, now), None);
     }
 }

@@ -18,12 +18,16 @@ pub const PROGRAMS: [&str; 4] = [
 
 /// A minor version of Kubernetes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Version(pub u32, pub u32);
+pub struct KubernetesMinorVersion(pub u32, pub u32);
 
 /// The versions that can be built here, the newest first.
-pub const VERSIONS: [Version; 3] = [Version(1, 37), Version(1, 36), Version(1, 35)];
+pub const VERSIONS: [KubernetesMinorVersion; 3] = [
+    KubernetesMinorVersion(1, 37),
+    KubernetesMinorVersion(1, 36),
+    KubernetesMinorVersion(1, 35),
+];
 
-impl fmt::Display for Version {
+impl fmt::Display for KubernetesMinorVersion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}", self.0, self.1)
     }
@@ -31,12 +35,12 @@ impl fmt::Display for Version {
 
 /// The binaries of one Kubernetes version.
 #[derive(Debug, Clone)]
-pub struct Binaries {
-    pub version: Version,
+pub struct KubernetesInstallation {
+    pub version: KubernetesMinorVersion,
     dir: PathBuf,
 }
 
-impl Binaries {
+impl KubernetesInstallation {
     #[must_use]
     pub fn program(&self, name: &str) -> PathBuf {
         self.dir.join(name)
@@ -57,7 +61,7 @@ pub fn cache_dir() -> PathBuf {
 
 /// Finds the binaries of a version in [`ASSETS`], `PATH` or the cache, in that order.
 #[must_use]
-pub fn find(version: Version) -> Option<Binaries> {
+pub fn find(version: KubernetesMinorVersion) -> Option<KubernetesInstallation> {
     let named = std::env::var_os(ASSETS).map(PathBuf::from);
     let path = std::env::var_os("PATH").unwrap_or_default();
     named
@@ -69,7 +73,7 @@ pub fn find(version: Version) -> Option<Binaries> {
 
 /// Returns the binaries in `dir` if they are complete and of this version.
 #[must_use]
-pub fn in_dir(dir: &Path, version: Version) -> Option<Binaries> {
+pub fn in_dir(dir: &Path, version: KubernetesMinorVersion) -> Option<KubernetesInstallation> {
     let all = PROGRAMS.iter().all(|name| dir.join(name).is_file());
     all.then_some(())?;
     let server = dir.join("kube-apiserver");
@@ -77,7 +81,7 @@ pub fn in_dir(dir: &Path, version: Version) -> Option<Binaries> {
     let printed = String::from_utf8_lossy(&output.stdout).into_owned();
     printed
         .starts_with(&format!("Kubernetes v{version}."))
-        .then(|| Binaries {
+        .then(|| KubernetesInstallation {
             version,
             dir: dir.into(),
         })
@@ -85,7 +89,7 @@ pub fn in_dir(dir: &Path, version: Version) -> Option<Binaries> {
 
 /// Returns the newest available version. Skips the test and returns `None` if there is none.
 #[must_use]
-pub fn require() -> Option<Binaries> {
+pub fn require() -> Option<KubernetesInstallation> {
     let found = VERSIONS.into_iter().find_map(find);
     if found.is_none() {
         crate::requirement::skip(&format!(

@@ -1,20 +1,20 @@
 //! Runs a Kubernetes cluster that tests can inspect, break and repair.
 
-use super::binaries::{Binaries, STREAMS, tool};
+use super::binaries::{KubernetesInstallation, STREAMS, tool};
 use super::container::Spawner;
-use super::image::Images;
-use super::kubelet::Kubelet;
-use super::link::Link;
+use super::image::FakeImageStore;
+use super::kubelet::FakeKubelet;
+use super::link::CuttableProxy;
 use super::node;
-use super::node_context::Context;
-use super::openshift::{self, Flavour};
-use super::part::Part;
-use super::pki::{ClusterPki, Identity, SERVICE_RANGE};
-use crate::etcd_binaries::Binaries as EtcdBinaries;
-use crate::etcd_server::{Options as EtcdOptions, Server};
-use crate::node_trees::Kind;
+use super::node_context::FakeNodeContext;
+use super::openshift::{self, OpenShiftFlavor};
+use super::part::ComponentProcess;
+use super::pki::{ApiUser, ClusterPki, SERVICE_RANGE};
+use crate::etcd_binaries::EtcdInstallation as EtcdBinaries;
+use crate::etcd_server::{TestEtcd, TestEtcdOptions as EtcdOptions};
+use crate::node_trees::NodeTreeKind;
 use crate::reserved_port::ReservedPort;
-use crate::scratch_dir::ScratchDir;
+use crate::scratch_dir::TestDir;
 use k8s_openapi::api::core::v1::{Node, ServiceAccount};
 use kube::api::{Api, GetParams, ListParams};
 use kube::config::{KubeConfigOptions, Kubeconfig};
@@ -34,21 +34,21 @@ const CONTROLLER_MANAGER: &str = "kube-controller-manager";
 const SCHEDULER: &str = "kube-scheduler";
 
 #[derive(Debug, Clone)]
-pub struct Options {
+pub struct TestClusterOptions {
     /// The number of control-plane nodes, each with an etcd member.
     pub nodes: usize,
-    pub kubernetes: Binaries,
+    pub kubernetes: KubernetesInstallation,
     pub etcd: EtcdBinaries,
     /// The OpenShift APIs to imitate, if any.
-    pub openshift: Option<Flavour>,
+    pub openshift: Option<OpenShiftFlavor>,
     /// The images that its nodes have.
-    pub images: Images,
+    pub images: FakeImageStore,
     /// Additional flags for each etcd member.
     pub etcd_flags: Vec<String>,
 }
 
 #[derive(Debug, Clone)]
-pub struct NodePlace {
+pub struct TestClusterNode {
     /// Name of the Node object, such as `node-1`.
     pub name: String,
     /// The directory that stands in for the node's root.
@@ -58,32 +58,32 @@ pub struct NodePlace {
 }
 
 /// A running cluster. Dropping it stops everything and removes its files.
-pub struct Cluster {
+pub struct TestCluster {
     // Fields are in drop order, so that no component writes to one that has stopped.
-    pub(super) kubelets: BTreeMap<String, Kubelet>,
-    pub(super) parts: BTreeMap<&'static str, Part>,
-    pub(super) members: BTreeMap<String, Server>,
-    pub(super) links: BTreeMap<String, Link>,
-    pub(super) contexts: BTreeMap<String, Arc<Context>>,
+    pub(super) kubelets: BTreeMap<String, FakeKubelet>,
+    pub(super) parts: BTreeMap<&'static str, ComponentProcess>,
+    pub(super) members: BTreeMap<String, TestEtcd>,
+    pub(super) links: BTreeMap<String, CuttableProxy>,
+    pub(super) contexts: BTreeMap<String, Arc<FakeNodeContext>>,
     // The ports stay reserved while their servers are down.
     ports: Vec<ReservedPort>,
     pub(super) kubeconfig: PathBuf,
     pub(super) kubectl: PathBuf,
     pki: ClusterPki,
     client: kube::Client,
-    images: Arc<Mutex<Images>>,
+    images: Arc<Mutex<FakeImageStore>>,
     started_in: Duration,
     version: String,
     runtime: Runtime,
-    dir: ScratchDir,
+    dir: TestDir,
 }
 
-impl Cluster {
+impl TestCluster {
     /// Starts a cluster and waits until it is ready.
     #[must_use]
-    pub fn start(options: &Options) -> Cluster {
+    pub fn start(options: &TestClusterOptions) -> TestCluster {
         let start = Instant::now();
-        let dir = ScratchDir::create("lifeboat-cluster-");
+        let dir = TestDir::create("lifeboat-cluster-");
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(2)
             .enable_all()
@@ -94,7 +94,7 @@ impl Cluster {
             flags: options.etcd_flags.clone(),
             ..EtcdOptions::default()
         };
-        let servers = Server::start_cluster(&options.etcd, &etcd_options, options.nodes);
+        let servers = TestEtcd::start_cluster(&options.etcd, &etcd_options, options.nodes);
         let members: BTreeMap<_, _> = (1..)
             .zip(servers)
             .map(|(number, server)| (format!("node-{number}"), server))
@@ -106,26 +106,26 @@ impl Cluster {
         let etcd_urls: Vec<_> = members
             .iter()
             .map(|(name, server)| {
-                let link = runtime.block_on(Link::to(port_of(&server.endpoint)));
+                let link = runtime.block_on(CuttableProxy::to(port_of(&server.endpoint)));
                 let url = format!("https://127.0.0.1:{}", link.port());
                 links.insert(format!("etcd/{name}"), link);
                 url
             })
             .collect();
         for name in [CONTROLLER_MANAGER, SCHEDULER, "outside"] {
-            links.insert(name.into(), runtime.block_on(Link::to(api_port)));
+            links.insert(name.into(), runtime.block_on(CuttableProxy::to(api_port)));
         }
         for name in members.keys() {
             for user in ["kubelet", "pods"] {
-                let link = runtime.block_on(Link::to(api_port));
+                let link = runtime.block_on(CuttableProxy::to(api_port));
                 links.insert(format!("{user}/{name}"), link);
             }
         }
         let parts = start_parts(options, &dir, &pki, api_port, &etcd_urls, &links, &members);
         // The connection of the tests themselves is never cut.
-        let kubeconfig = pki.kubeconfig(&Identity::admin(), api_port);
-        let client = runtime.block_on(client_of(&kubeconfig));
-        let mut cluster = Cluster {
+        let kubeconfig = pki.kubeconfig(&ApiUser::admin(), api_port);
+        let client = runtime.block_on(client_from_kubeconfig(&kubeconfig));
+        let mut cluster = TestCluster {
             kubelets: BTreeMap::new(),
             contexts: BTreeMap::new(),
             ports: vec![reserved],
@@ -148,7 +148,7 @@ impl Cluster {
             .values_mut()
             .filter(|part| part.pid().is_none())
         {
-            part.start_again();
+            part.restart();
         }
         let names: Vec<_> = cluster.members.keys().cloned().collect();
         for name in &names {
@@ -170,11 +170,14 @@ impl Cluster {
         let deadline = Instant::now() + READY_WITHIN;
         // Readiness implies that the built-in roles exist, which the other components need.
         while !self.is_ready() {
-            let alive = self.parts.get_mut(APISERVER).is_some_and(Part::is_running);
+            let alive = self
+                .parts
+                .get_mut(APISERVER)
+                .is_some_and(ComponentProcess::is_running);
             assert!(
                 alive && Instant::now() < deadline,
                 "the API server did not start: {}",
-                self.log_end(APISERVER)
+                self.log_tail(APISERVER)
             );
             std::thread::sleep(Duration::from_millis(300));
         }
@@ -190,7 +193,7 @@ impl Cluster {
 
     /// Returns the last 20 lines of a component's log.
     #[must_use]
-    pub fn log_end(&self, part: &str) -> String {
+    pub fn log_tail(&self, part: &str) -> String {
         const LINES: usize = 20;
         let log = self.parts.get(part).map(|part| part.log().to_path_buf());
         let text = log
@@ -202,17 +205,17 @@ impl Cluster {
 
     fn add_node(&mut self, name: &str) {
         let server = &self.members[name];
-        Kind::Kubeadm.lay_out(server.dir(), &server.endpoint, server.pki.as_ref().unwrap());
+        NodeTreeKind::Kubeadm.lay_out(server.dir(), &server.endpoint, server.pki.as_ref().unwrap());
         self.runtime
             .block_on(node::register(&self.client, name))
             .expect("a Node object");
         let link = &self.links[&format!("kubelet/{name}")];
-        let kubeconfig = self.pki.kubeconfig(&Identity::node(name), link.port());
-        let client = self.runtime.block_on(client_of(&kubeconfig));
+        let kubeconfig = self.pki.kubeconfig(&ApiUser::node(name), link.port());
+        let client = self.runtime.block_on(client_from_kubeconfig(&kubeconfig));
         let reserved = ReservedPort::new();
         let streams_port = reserved.number();
         self.ports.push(reserved);
-        let context = Arc::new(Context {
+        let context = Arc::new(FakeNodeContext {
             node: name.into(),
             version: self.version.clone(),
             root: server.dir().into(),
@@ -229,7 +232,7 @@ impl Cluster {
         self.start_kubelet(context);
     }
 
-    pub(super) fn start_kubelet(&mut self, context: Arc<Context>) {
+    pub(super) fn start_kubelet(&mut self, context: Arc<FakeNodeContext>) {
         let [cert, key] = self.pki.serving(&context.node);
         let args = [
             ("listen", format!("127.0.0.1:{}", context.streams_port)),
@@ -242,10 +245,10 @@ impl Cluster {
             .dir
             .path()
             .join(format!("{}.streams.log", context.node));
-        let streams = Part::new(tool(STREAMS), flags(&args), log);
+        let streams = ComponentProcess::new(tool(STREAMS), flags(&args), log);
         let _inside = self.runtime.enter();
         self.kubelets
-            .insert(context.node.clone(), Kubelet::start(context, streams));
+            .insert(context.node.clone(), FakeKubelet::start(context, streams));
     }
 
     fn wait_until_ready(&mut self) {
@@ -259,7 +262,7 @@ impl Cluster {
             assert!(
                 Instant::now() < deadline,
                 "the cluster did not become ready: {}",
-                self.log_end(CONTROLLER_MANAGER)
+                self.log_tail(CONTROLLER_MANAGER)
             );
             std::thread::sleep(Duration::from_millis(50));
         }
@@ -284,7 +287,7 @@ impl Cluster {
     }
 
     #[must_use]
-    pub fn started_in(&self) -> Duration {
+    pub fn startup_duration(&self) -> Duration {
         self.started_in
     }
 
@@ -303,12 +306,12 @@ impl Cluster {
     /// Returns an admin kubeconfig whose connection can be cut with the target `outside`.
     #[must_use]
     pub fn outside_kubeconfig(&self) -> PathBuf {
-        let mut identity = Identity::admin();
+        let mut identity = ApiUser::admin();
         identity.file = "outside".into();
         self.pki.kubeconfig(&identity, self.links["outside"].port())
     }
 
-    /// Like [`Cluster::outside_kubeconfig`], but with the token of a service account.
+    /// Like [`TestCluster::outside_kubeconfig`], but with the token of a service account.
     #[must_use]
     pub fn account_kubeconfig(&self, namespace: &str, account: &str) -> PathBuf {
         let token = self.kubectl_ok(&["-n", namespace, "create", "token", account]);
@@ -316,7 +319,7 @@ impl Cluster {
         self.pki.token_kubeconfig(account, token.trim(), port)
     }
 
-    /// Like [`Cluster::outside_kubeconfig`], but with a token.
+    /// Like [`TestCluster::outside_kubeconfig`], but with a token.
     #[must_use]
     pub fn kubeconfig_with_token(&self, token: &str) -> PathBuf {
         let port = self.links["outside"].port();
@@ -335,8 +338,8 @@ impl Cluster {
 
     /// All nodes, in the order of their names.
     #[must_use]
-    pub fn nodes(&self) -> Vec<NodePlace> {
-        let place = |(name, server): (&String, &Server)| NodePlace {
+    pub fn nodes(&self) -> Vec<TestClusterNode> {
+        let place = |(name, server): (&String, &TestEtcd)| TestClusterNode {
             name: name.clone(),
             root: server.dir().into(),
             etcd_endpoint: server.endpoint.clone(),
@@ -346,13 +349,13 @@ impl Cluster {
 
     /// Returns the etcd member on a node.
     #[must_use]
-    pub fn member(&self, node: &str) -> &Server {
+    pub fn member(&self, node: &str) -> &TestEtcd {
         &self.members[node]
     }
 
     /// Returns the audit events for a service account's requests so far.
     #[must_use]
-    pub fn asked_by(&self, namespace: &str, account: &str) -> Vec<Value> {
+    pub fn audit_events(&self, namespace: &str, account: &str) -> Vec<Value> {
         let user = format!("system:serviceaccount:{namespace}:{account}");
         let log = std::fs::read_to_string(audit_log(self.dir.path())).unwrap_or_default();
         log.lines()
@@ -362,7 +365,7 @@ impl Cluster {
     }
 
     /// Makes an image available on all nodes.
-    pub fn add_image(&self, name: &str, image: super::image::Image) {
+    pub fn add_image(&self, name: &str, image: super::image::FakeImage) {
         let mut images = self.images.lock().unwrap();
         *images = std::mem::take(&mut *images).with(name, image);
     }
@@ -392,7 +395,7 @@ impl Cluster {
     }
 }
 
-impl Drop for Cluster {
+impl Drop for TestCluster {
     fn drop(&mut self) {
         for kubelet in self.kubelets.values_mut() {
             kubelet.crash();
@@ -406,7 +409,7 @@ fn port_of(url: &str) -> u16 {
     url.rsplit(':').next().unwrap().parse().unwrap()
 }
 
-pub async fn client_of(kubeconfig: &Path) -> kube::Client {
+pub async fn client_from_kubeconfig(kubeconfig: &Path) -> kube::Client {
     let kubeconfig = Kubeconfig::read_from(kubeconfig).unwrap();
     let options = KubeConfigOptions::default();
     let mut config = kube::Config::from_custom_kubeconfig(kubeconfig, &options)
@@ -444,14 +447,14 @@ fn flags(flags: &[(&str, String)]) -> Vec<String> {
 
 /// Creates the control-plane components and starts only the API server.
 fn start_parts(
-    options: &Options,
-    dir: &ScratchDir,
+    options: &TestClusterOptions,
+    dir: &TestDir,
     pki: &ClusterPki,
     api_port: u16,
     etcd_urls: &[String],
-    links: &BTreeMap<String, Link>,
-    members: &BTreeMap<String, Server>,
-) -> BTreeMap<&'static str, Part> {
+    links: &BTreeMap<String, CuttableProxy>,
+    members: &BTreeMap<String, TestEtcd>,
+) -> BTreeMap<&'static str, ComponentProcess> {
     let file = |name: &str| pki.path(name).display().to_string();
     let etcd_pki = members
         .values()
@@ -503,12 +506,12 @@ fn start_parts(
             audit_log(dir.path()).display().to_string(),
         ),
     ];
-    let client = |identity: &Identity, link: &str| {
+    let client = |identity: &ApiUser, link: &str| {
         pki.kubeconfig(identity, links[link].port())
             .display()
             .to_string()
     };
-    let manager_config = client(&Identity::controller_manager(), CONTROLLER_MANAGER);
+    let manager_config = client(&ApiUser::controller_manager(), CONTROLLER_MANAGER);
     let manager = [
         ("kubeconfig", manager_config.clone()),
         ("authentication-kubeconfig", manager_config.clone()),
@@ -528,7 +531,7 @@ fn start_parts(
         // A node without a heartbeat for this time is not ready. The default is 50 s.
         ("node-monitor-grace-period", "20s".into()),
     ];
-    let scheduler_config = client(&Identity::scheduler(), SCHEDULER);
+    let scheduler_config = client(&ApiUser::scheduler(), SCHEDULER);
     let scheduler = [
         ("kubeconfig", scheduler_config.clone()),
         ("authentication-kubeconfig", scheduler_config.clone()),
@@ -541,7 +544,10 @@ fn start_parts(
     let part = |name: &'static str, flags: &[(&str, String)]| {
         let log = dir.path().join(format!("{name}.log"));
         let program = options.kubernetes.program(name);
-        (name, Part::new(program, self::flags(flags), log))
+        (
+            name,
+            ComponentProcess::new(program, self::flags(flags), log),
+        )
     };
     let mut parts = BTreeMap::from([
         part(APISERVER, &apiserver),
@@ -549,7 +555,7 @@ fn start_parts(
         part(SCHEDULER, &scheduler),
     ]);
     if let Some(apiserver) = parts.get_mut(APISERVER) {
-        apiserver.start_again();
+        apiserver.restart();
     }
     parts
 }

@@ -13,7 +13,7 @@ const NUMBER: &str = "$N";
 
 /// The object to write to. It must exist.
 #[derive(Debug, Clone)]
-pub struct Object<'o> {
+pub struct ConflictTarget<'o> {
     /// API group and version, such as `apps/v1`, or only the version, such as `v1`.
     pub api_version: &'o str,
     pub kind: &'o str,
@@ -33,7 +33,11 @@ impl ConflictingWriter {
     /// Starts merge-patching an object 50 times a second, replacing `$N` in the patch with a
     /// counter. Must be called in a Tokio runtime.
     #[must_use]
-    pub fn start(client: kube::Client, object: &Object<'_>, patch: &Value) -> ConflictingWriter {
+    pub fn start(
+        client: kube::Client,
+        object: &ConflictTarget<'_>,
+        patch: &Value,
+    ) -> ConflictingWriter {
         let (group, version) = object
             .api_version
             .split_once('/')

@@ -1,7 +1,7 @@
 //! Runs a container as a process with its own root directory, mounts and capabilities. It shares
 //! the host's network, PIDs and users.
 
-use super::image::Image;
+use super::image::FakeImage;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::mpsc;
@@ -42,11 +42,11 @@ pub(super) struct Mount {
 }
 
 #[derive(Debug, Clone)]
-pub(super) struct Launch {
+pub(super) struct ContainerLaunchSpec {
     /// The root directory, initially empty.
     pub(super) root: PathBuf,
     pub(super) read_only_root: bool,
-    pub(super) image: Image,
+    pub(super) image: FakeImage,
     pub(super) mounts: Vec<Mount>,
     pub(super) command: Vec<String>,
     pub(super) env: Vec<(String, String)>,
@@ -57,7 +57,7 @@ pub(super) struct Launch {
     pub(super) log: PathBuf,
 }
 
-impl Launch {
+impl ContainerLaunchSpec {
     fn command(&self) -> std::io::Result<Command> {
         std::fs::create_dir_all(&self.root)?;
         let mut mounts = image_mounts(&self.image, &self.root)?;
@@ -121,7 +121,7 @@ impl Launch {
 }
 
 /// Prepares a container's root directory and returns the mounts for its image.
-fn image_mounts(image: &Image, root: &Path) -> std::io::Result<Vec<Mount>> {
+fn image_mounts(image: &FakeImage, root: &Path) -> std::io::Result<Vec<Mount>> {
     for dir in ["tmp", "var/tmp", "etc"] {
         std::fs::create_dir_all(root.join(dir))?;
     }
@@ -168,7 +168,7 @@ fn image_mounts(image: &Image, root: &Path) -> std::io::Result<Vec<Mount>> {
     Ok(mounts)
 }
 
-pub(super) struct Running {
+pub(super) struct ContainerProcess {
     pub(super) pid: u32,
     /// Receives the exit code when the container has ended.
     pub(super) ended: oneshot::Receiver<i32>,
@@ -176,14 +176,14 @@ pub(super) struct Running {
 
 /// Spawns processes from one long-lived thread, because they die with the thread that spawned them.
 #[derive(Clone)]
-pub(super) struct Spawner(mpsc::Sender<Order>);
+pub(super) struct Spawner(mpsc::Sender<SpawnRequest>);
 
 /// A process to start, and the channel for the started child.
-type Order = (Command, mpsc::Sender<std::io::Result<Child>>);
+type SpawnRequest = (Command, mpsc::Sender<std::io::Result<Child>>);
 
 impl Spawner {
     pub(super) fn start() -> Self {
-        let (sender, receiver) = mpsc::channel::<Order>();
+        let (sender, receiver) = mpsc::channel::<SpawnRequest>();
         std::thread::spawn(move || {
             for (mut command, answer) in receiver {
                 let _ = answer.send(command.spawn());
@@ -193,7 +193,7 @@ impl Spawner {
     }
 
     /// Starts a container, blocking briefly.
-    pub(super) fn launch(&self, launch: &Launch) -> std::io::Result<Running> {
+    pub(super) fn launch(&self, launch: &ContainerLaunchSpec) -> std::io::Result<ContainerProcess> {
         let no_spawner = || std::io::Error::other("the cluster has ended");
         let (answer, child) = mpsc::channel();
         self.0
@@ -206,7 +206,7 @@ impl Spawner {
             let code = child.wait().map_or(255, exit_code);
             let _ = sender.send(code);
         });
-        Ok(Running { pid, ended })
+        Ok(ContainerProcess { pid, ended })
     }
 }
 

@@ -3,16 +3,16 @@
 use serde_json::{Value, json};
 
 #[derive(Debug, Clone, Default)]
-pub(super) struct Status {
+pub(super) struct FakeContainerStatus {
     pub(super) image: String,
-    pub(super) state: State,
+    pub(super) state: FakeContainerState,
     pub(super) last: Option<Terminated>,
     pub(super) restarts: i32,
     pub(super) pid: Option<u32>,
 }
 
 #[derive(Debug, Clone)]
-pub(super) enum State {
+pub(super) enum FakeContainerState {
     Waiting {
         reason: &'static str,
         message: String,
@@ -23,9 +23,9 @@ pub(super) enum State {
     Terminated(Terminated),
 }
 
-impl Default for State {
+impl Default for FakeContainerState {
     fn default() -> Self {
-        State::Waiting {
+        FakeContainerState::Waiting {
             reason: "ContainerCreating",
             message: String::new(),
         }
@@ -50,7 +50,7 @@ pub(super) fn now() -> String {
 }
 
 /// The entry of a container in a pod's status.
-pub(super) fn container_status(name: &str, status: &Status) -> Value {
+pub(super) fn container_status(name: &str, status: &FakeContainerStatus) -> Value {
     let terminated = |end: &Terminated| {
         let mut terminated = json!({
             "exitCode": end.code,
@@ -64,13 +64,13 @@ pub(super) fn container_status(name: &str, status: &Status) -> Value {
         }
         json!({"terminated": terminated})
     };
-    let running = matches!(status.state, State::Running { .. });
+    let running = matches!(status.state, FakeContainerState::Running { .. });
     let state = match &status.state {
-        State::Waiting { reason, message } => {
+        FakeContainerState::Waiting { reason, message } => {
             json!({"waiting": {"reason": reason, "message": message}})
         }
-        State::Running { since } => json!({"running": {"startedAt": since}}),
-        State::Terminated(end) => terminated(end),
+        FakeContainerState::Running { since } => json!({"running": {"startedAt": since}}),
+        FakeContainerState::Terminated(end) => terminated(end),
     };
     json!({
         "name": name,

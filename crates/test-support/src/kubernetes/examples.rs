@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::Command;
 
 #[derive(Debug, Clone)]
-pub struct Example {
+pub struct UpstreamExample {
     pub api_version: String,
     /// The plural resource name.
     pub resource: String,
@@ -17,7 +17,7 @@ pub struct Example {
 
 /// Extracts the examples from the Kubernetes sources, fetched with `go mod download`.
 #[must_use]
-pub fn upstream_examples() -> Option<Vec<Example>> {
+pub fn upstream_examples() -> Option<Vec<UpstreamExample>> {
     let version = binaries::require()?.version;
     let module = format!("../../xtask/kubernetes/{version}");
     let output = Command::new("go")
@@ -44,7 +44,7 @@ pub fn upstream_examples() -> Option<Vec<Example>> {
                 "" => (*version).to_string(),
                 group => format!("{group}/{version}"),
             };
-            all.push(Example {
+            all.push(UpstreamExample {
                 api_version,
                 resource: (*resource).to_string(),
                 object: stub.as_bytes().to_vec(),

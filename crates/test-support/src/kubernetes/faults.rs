@@ -1,10 +1,10 @@
 //! Injects and repairs faults in a test cluster.
 
-use super::cluster::{APISERVER, Cluster};
+use super::cluster::{APISERVER, TestCluster};
 
 /// A fault or repair to apply to a component.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fault {
+pub enum ClusterFault {
     /// Kills the component.
     Stop,
     /// Starts a stopped component.
@@ -26,7 +26,7 @@ pub enum Fault {
     MakeReadOnly,
 }
 
-impl Cluster {
+impl TestCluster {
     /// Returns the state of each component and the connections that are cut.
     pub fn status(&mut self) -> Vec<(String, String)> {
         let mut all = Vec::new();
@@ -55,11 +55,11 @@ impl Cluster {
 
     /// Applies a fault to `kube-apiserver`, `kube-controller-manager`, `kube-scheduler`,
     /// `etcd/NODE` or `node/NODE`. `kubelet/NODE`, `pods/NODE` and `outside` can also be cut off.
-    pub fn fault(&mut self, fault: Fault, target: &str) -> Result<(), String> {
-        if matches!(fault, Fault::Fill | Fault::MakeReadOnly) {
+    pub fn fault(&mut self, fault: ClusterFault, target: &str) -> Result<(), String> {
+        if matches!(fault, ClusterFault::Fill | ClusterFault::MakeReadOnly) {
             return Err("only nodes with kubelets have disks of their own".into());
         }
-        if matches!(fault, Fault::Cut | Fault::Heal) {
+        if matches!(fault, ClusterFault::Cut | ClusterFault::Heal) {
             let link = self.links.get(target).ok_or_else(|| {
                 let known: Vec<_> = self.links.keys().cloned().collect();
                 format!(
@@ -68,17 +68,17 @@ impl Cluster {
                 )
             })?;
             match fault {
-                Fault::Cut => link.cut(),
+                ClusterFault::Cut => link.cut(),
                 _ => link.heal(),
             }
             return Ok(());
         }
         if let Some(part) = self.parts.get_mut(target) {
             match fault {
-                Fault::Stop => part.stop(),
-                Fault::Freeze => part.signal("-STOP"),
-                Fault::Thaw => part.signal("-CONT"),
-                _ => part.start_again(),
+                ClusterFault::Stop => part.stop(),
+                ClusterFault::Freeze => part.signal("-STOP"),
+                ClusterFault::Thaw => part.signal("-CONT"),
+                _ => part.restart(),
             }
             return Ok(());
         }
@@ -101,36 +101,36 @@ impl Cluster {
         }
     }
 
-    fn fault_of_member(&mut self, fault: Fault, name: &str) -> Result<(), String> {
+    fn fault_of_member(&mut self, fault: ClusterFault, name: &str) -> Result<(), String> {
         let member = self.members.get_mut(name).ok_or("no such member")?;
         match fault {
-            Fault::Stop => member.crash(),
-            Fault::Freeze => member.signal("-STOP"),
-            Fault::Thaw => member.signal("-CONT"),
+            ClusterFault::Stop => member.crash(),
+            ClusterFault::Freeze => member.signal("-STOP"),
+            ClusterFault::Thaw => member.signal("-CONT"),
             _ => {
                 if member.is_running() {
                     member.crash();
                 }
                 let binaries = member.binaries.clone();
-                member.start_again(&binaries);
+                member.restart(&binaries);
             }
         }
         Ok(())
     }
 
     /// Applies a fault to a node's containers, kubelet and etcd member.
-    fn fault_of_node(&mut self, fault: Fault, name: &str) -> Result<(), String> {
-        if matches!(fault, Fault::Freeze | Fault::Thaw) {
+    fn fault_of_node(&mut self, fault: ClusterFault, name: &str) -> Result<(), String> {
+        if matches!(fault, ClusterFault::Freeze | ClusterFault::Thaw) {
             return Err("a node is stopped and started, and not frozen".into());
         }
-        if fault != Fault::Start {
+        if fault != ClusterFault::Start {
             if let Some(mut kubelet) = self.kubelets.remove(name) {
                 kubelet.crash();
             }
-            self.fault_of_member(Fault::Stop, name)?;
+            self.fault_of_member(ClusterFault::Stop, name)?;
         }
-        if fault != Fault::Stop && !self.kubelets.contains_key(name) {
-            self.fault_of_member(Fault::Start, name)?;
+        if fault != ClusterFault::Stop && !self.kubelets.contains_key(name) {
+            self.fault_of_member(ClusterFault::Start, name)?;
             let context = self.contexts.get(name).ok_or("no such node")?.clone();
             self.start_kubelet(context);
         }
@@ -144,7 +144,7 @@ impl Cluster {
         let client = member.client();
         let (_, revision) = client.member_id_and_revision();
         client.compact(revision);
-        self.fault(Fault::Restart, APISERVER)?;
+        self.fault(ClusterFault::Restart, APISERVER)?;
         self.wait_for_the_api_server();
         Ok(())
     }

@@ -8,7 +8,7 @@ pub const HOST_IMAGE: &str = "lifeboat.test/host";
 
 /// The contents of a container's root directory.
 #[derive(Debug, Clone)]
-pub struct Image {
+pub struct FakeImage {
     /// A binary and its path in the image.
     pub(super) program: Option<(PathBuf, String)>,
     /// Whether the host's system directories are included.
@@ -18,11 +18,11 @@ pub struct Image {
     pub(super) env: Vec<(String, String)>,
 }
 
-impl Image {
+impl FakeImage {
     /// Creates a scratch image with one static binary, which is named after the image.
     #[must_use]
-    pub fn of_program(program: &Path) -> Image {
-        Image {
+    pub fn from_binary(program: &Path) -> FakeImage {
+        FakeImage {
             program: Some((program.into(), String::new())),
             system: false,
             directories: Vec::new(),
@@ -32,8 +32,8 @@ impl Image {
 
     /// Creates an image with the host's system directories.
     #[must_use]
-    pub fn of_system() -> Image {
-        Image {
+    pub fn from_host() -> FakeImage {
+        FakeImage {
             program: None,
             system: true,
             directories: Vec::new(),
@@ -43,19 +43,19 @@ impl Image {
 
     /// Adds the host's system directories, for a dynamically linked binary.
     #[must_use]
-    pub fn with_system(mut self) -> Image {
+    pub fn with_system(mut self) -> FakeImage {
         self.system = true;
         self
     }
 
     #[must_use]
-    pub fn with_directory(mut self, source: &Path, at: &str) -> Image {
+    pub fn with_directory(mut self, source: &Path, at: &str) -> FakeImage {
         self.directories.push((source.into(), at.into()));
         self
     }
 
     #[must_use]
-    pub fn with_env(mut self, name: &str, value: &str) -> Image {
+    pub fn with_env(mut self, name: &str, value: &str) -> FakeImage {
         self.env.push((name.into(), value.into()));
         self
     }
@@ -73,21 +73,21 @@ impl Image {
 
 /// The images that a cluster's nodes have.
 #[derive(Debug, Clone)]
-pub struct Images(BTreeMap<String, Image>);
+pub struct FakeImageStore(BTreeMap<String, FakeImage>);
 
-impl Default for Images {
+impl Default for FakeImageStore {
     fn default() -> Self {
-        Images(BTreeMap::from([(
+        FakeImageStore(BTreeMap::from([(
             HOST_IMAGE.to_string(),
-            Image::of_system(),
+            FakeImage::from_host(),
         )]))
     }
 }
 
-impl Images {
+impl FakeImageStore {
     /// Adds an image. Its binary is placed in `/`, named after the last segment of `name`.
     #[must_use]
-    pub fn with(mut self, name: &str, mut image: Image) -> Images {
+    pub fn with(mut self, name: &str, mut image: FakeImage) -> FakeImageStore {
         let last = name.rsplit('/').next().unwrap_or(name);
         let called = last.split([':', '@']).next().unwrap_or(last);
         if let Some((_, at)) = &mut image.program {
@@ -97,7 +97,7 @@ impl Images {
         self
     }
 
-    pub(super) fn get(&self, name: &str) -> Option<&Image> {
+    pub(super) fn get(&self, name: &str) -> Option<&FakeImage> {
         self.0.get(name)
     }
 }

@@ -1,6 +1,6 @@
 //! Runs kubectl against a test cluster.
 
-use super::cluster::{Cluster, READY_WITHIN};
+use super::cluster::{READY_WITHIN, TestCluster};
 use std::path::Path;
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
@@ -13,7 +13,7 @@ const ELECTION_ERRORS: [&str; 3] = [
     "etcdserver: request timed out",
 ];
 
-impl Cluster {
+impl TestCluster {
     /// Runs kubectl as an administrator.
     #[must_use]
     pub fn kubectl(&self, args: &[&str]) -> Output {

@@ -4,9 +4,9 @@
 //! what etcd-lifeboat's pods need: host-network containers without probes or limits, and hostPath,
 //! PVC and projected volumes. Restarts back off from 1 s to 30 s, faster than in a real kubelet.
 
-use super::node_context::Context;
-use super::part::Part;
-use super::pod::Wish;
+use super::node_context::FakeNodeContext;
+use super::part::ComponentProcess;
+use super::pod::DesiredPodState;
 use super::{node, pod};
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::Pod;
@@ -19,22 +19,22 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 /// A simulated kubelet. As with a real one, stopping its tasks leaves containers running.
-pub(super) struct Kubelet {
+pub(super) struct FakeKubelet {
     tasks: Vec<JoinHandle<()>>,
-    streams: Part,
+    streams: ComponentProcess,
     kill: Arc<watch::Sender<bool>>,
 }
 
-impl Kubelet {
-    pub(super) fn start(context: Arc<Context>, mut streams: Part) -> Self {
+impl FakeKubelet {
+    pub(super) fn start(context: Arc<FakeNodeContext>, mut streams: ComponentProcess) -> Self {
         // Without this binary, logs and exec are unavailable.
-        if streams.is_there() {
-            streams.start_again();
+        if streams.is_installed() {
+            streams.restart();
         }
         let kill = Arc::new(watch::Sender::new(false));
         let heartbeat = tokio::spawn(node::keep_ready(context.clone()));
         let pods = tokio::spawn(run_pods(context, kill.clone()));
-        Kubelet {
+        FakeKubelet {
             tasks: vec![heartbeat, pods],
             streams,
             kill,
@@ -51,11 +51,11 @@ impl Kubelet {
     }
 }
 
-async fn run_pods(context: Arc<Context>, kill: Arc<watch::Sender<bool>>) {
+async fn run_pods(context: Arc<FakeNodeContext>, kill: Arc<watch::Sender<bool>>) {
     let all: Api<Pod> = Api::all(context.client.clone());
     let of_node = watcher::Config::default().fields(&format!("spec.nodeName={}", context.node));
     let mut events = watcher(all, of_node).default_backoff().boxed();
-    let mut workers: HashMap<String, watch::Sender<Wish>> = HashMap::new();
+    let mut workers: HashMap<String, watch::Sender<DesiredPodState>> = HashMap::new();
     let mut listed = Vec::new();
     while let Some(event) = events.next().await {
         match event {
@@ -68,14 +68,14 @@ async fn run_pods(context: Arc<Context>, kill: Arc<watch::Sender<bool>>) {
             Ok(Event::InitDone) => workers.retain(|uid, worker| {
                 let exists = listed.contains(uid);
                 if !exists {
-                    worker.send_replace(Wish::Kill);
+                    worker.send_replace(DesiredPodState::Kill);
                 }
                 exists
             }),
             Ok(Event::Apply(pod)) => update_worker(&context, &kill, &mut workers, pod),
             Ok(Event::Delete(pod)) => {
                 if let Some(worker) = workers.remove(&uid(&pod)) {
-                    worker.send_replace(Wish::Kill);
+                    worker.send_replace(DesiredPodState::Kill);
                 }
             }
             // The watcher retries.
@@ -89,14 +89,14 @@ fn uid(pod: &Pod) -> String {
 }
 
 fn update_worker(
-    context: &Arc<Context>,
+    context: &Arc<FakeNodeContext>,
     kill: &Arc<watch::Sender<bool>>,
-    workers: &mut HashMap<String, watch::Sender<Wish>>,
+    workers: &mut HashMap<String, watch::Sender<DesiredPodState>>,
     pod: Pod,
 ) {
     let wish = match pod.metadata.deletion_timestamp {
-        None => Wish::Run,
-        Some(_) => Wish::End {
+        None => DesiredPodState::Run,
+        Some(_) => DesiredPodState::End {
             grace_s: pod
                 .metadata
                 .deletion_grace_period_seconds

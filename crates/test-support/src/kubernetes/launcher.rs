@@ -1,8 +1,8 @@
 //! Runs one container of a pod, handling its environment, mounts, restarts and termination message.
 
-use super::container::{Launch, Mount};
-use super::container_status::{State, Status, Terminated, now};
-use super::node_context::Context;
+use super::container::{ContainerLaunchSpec, Mount};
+use super::container_status::{FakeContainerState, FakeContainerStatus, Terminated, now};
+use super::node_context::FakeNodeContext;
 use super::volumes;
 use k8s_openapi::api::core::v1::{Container, Pod, SecurityContext};
 use std::collections::BTreeMap;
@@ -18,20 +18,20 @@ const MESSAGE_BYTES: usize = 4096;
 const LOG_MESSAGE_BYTES: usize = 2048;
 const LOG_MESSAGE_LINES: usize = 80;
 
-pub(super) struct Launcher {
-    pub(super) context: Arc<Context>,
+pub(super) struct ContainerLauncher {
+    pub(super) context: Arc<FakeNodeContext>,
     pub(super) pod: Pod,
     pub(super) container: Container,
     pub(super) volumes: BTreeMap<String, PathBuf>,
     pub(super) dir: PathBuf,
     pub(super) again: fn(i32) -> bool,
-    pub(super) status: Status,
-    pub(super) told: tokio::sync::mpsc::UnboundedSender<(String, Status)>,
+    pub(super) status: FakeContainerStatus,
+    pub(super) told: tokio::sync::mpsc::UnboundedSender<(String, FakeContainerStatus)>,
     /// Set when the container must not be started again.
     pub(super) stop: tokio::sync::watch::Receiver<bool>,
 }
 
-impl Launcher {
+impl ContainerLauncher {
     fn report(&self) {
         let _ = self
             .told
@@ -40,7 +40,7 @@ impl Launcher {
 
     /// Waits before the next start.
     async fn wait(&mut self, reason: &'static str, message: String, delay: Duration) {
-        self.status.state = State::Waiting { reason, message };
+        self.status.state = FakeContainerState::Waiting { reason, message };
         self.report();
         let stopped = self.stop.wait_for(|stop| *stop);
         let _ = tokio::time::timeout(delay, stopped).await;
@@ -74,7 +74,7 @@ impl Launcher {
             self.status.pid = Some(running.pid);
             // The streaming server reads this to exec in the container.
             let _ = std::fs::write(self.dir.join("pid"), running.pid.to_string());
-            self.status.state = State::Running {
+            self.status.state = FakeContainerState::Running {
                 since: started.clone(),
             };
             self.report();
@@ -88,7 +88,7 @@ impl Launcher {
                 finished: now(),
                 pid: running.pid,
             };
-            self.status.state = State::Terminated(end.clone());
+            self.status.state = FakeContainerState::Terminated(end.clone());
             self.report();
             if !(self.again)(code) {
                 return;
@@ -127,7 +127,7 @@ impl Launcher {
         text.get(from..).unwrap_or_default().to_string()
     }
 
-    fn launch(&self) -> Result<Launch, (&'static str, String)> {
+    fn launch(&self) -> Result<ContainerLaunchSpec, (&'static str, String)> {
         let name = self.container.image.clone().unwrap_or_default();
         let image = match self.context.images.lock() {
             Ok(images) => images.get(&name).cloned(),
@@ -171,7 +171,7 @@ impl Launcher {
         }
         let context = self.container.security_context.clone().unwrap_or_default();
         let root = self.dir.join(format!("root-{}", self.status.restarts));
-        Ok(Launch {
+        Ok(ContainerLaunchSpec {
             root,
             read_only_root: context.read_only_root_filesystem.unwrap_or_default(),
             image,

@@ -7,14 +7,14 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
 /// A proxy on its own IPv4 port, and on IPv6 where available.
-pub(super) struct Link {
+pub(super) struct CuttableProxy {
     port: u16,
     open: Arc<watch::Sender<bool>>,
 }
 
-impl Link {
+impl CuttableProxy {
     /// Starts a proxy to a loopback port. It lives as long as the runtime.
-    pub(super) async fn to(port: u16) -> Link {
+    pub(super) async fn to(port: u16) -> CuttableProxy {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let own_port = listener.local_addr().unwrap().port();
         let open = Arc::new(watch::Sender::new(true));
@@ -22,7 +22,7 @@ impl Link {
         if let Ok(listener) = TcpListener::bind((Ipv6Addr::LOCALHOST, own_port)).await {
             tokio::spawn(serve(listener, port, open.clone()));
         }
-        Link {
+        CuttableProxy {
             port: own_port,
             open,
         }

@@ -106,7 +106,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn policies_add_what_they_allow_and_deny_the_rest_only_for_the_pods_they_select() {
+    fn policies_are_additive_for_selected_pods() {
         let policy = |spec: Value| json!({"spec": spec});
         let all = policy(json!({"podSelector": {}, "policyTypes": ["Egress"]}));
         let others =

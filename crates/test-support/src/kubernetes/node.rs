@@ -1,6 +1,6 @@
 //! Registers Node objects and keeps them ready.
 
-use super::node_context::Context;
+use super::node_context::FakeNodeContext;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
 use kube::api::{Api, Patch, PatchParams, PostParams};
@@ -36,7 +36,7 @@ pub(super) async fn register(admin: &kube::Client, name: &str) -> Result<(), kub
 }
 
 /// Reports at intervals that the node is ready.
-pub(super) async fn keep_ready(context: Arc<Context>) {
+pub(super) async fn keep_ready(context: Arc<FakeNodeContext>) {
     loop {
         let beat = async {
             // The controller manager sets a node without heartbeats to not ready.
@@ -53,14 +53,14 @@ pub(super) async fn keep_ready(context: Arc<Context>) {
     }
 }
 
-async fn is_ready(context: &Context) -> Result<bool, kube::Error> {
+async fn is_ready(context: &FakeNodeContext) -> Result<bool, kube::Error> {
     let nodes: Api<Node> = Api::all(context.client.clone());
     let status = nodes.get(&context.node).await?.status.unwrap_or_default();
     let mut conditions = status.conditions.iter().flatten();
     Ok(conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True"))
 }
 
-async fn report_ready(context: &Context) -> Result<(), kube::Error> {
+async fn report_ready(context: &FakeNodeContext) -> Result<(), kube::Error> {
     let now = jiff::Timestamp::now()
         .strftime("%Y-%m-%dT%H:%M:%SZ")
         .to_string();
@@ -110,7 +110,7 @@ async fn report_ready(context: &Context) -> Result<(), kube::Error> {
     patched.await.map(|_| ())
 }
 
-async fn renew(context: &Context) -> Result<(), kube::Error> {
+async fn renew(context: &FakeNodeContext) -> Result<(), kube::Error> {
     let leases: Api<Lease> = Api::namespaced(context.client.clone(), LEASE_NAMESPACE);
     let now = jiff::Timestamp::now()
         .strftime("%Y-%m-%dT%H:%M:%S.%6fZ")

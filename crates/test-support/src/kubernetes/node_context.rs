@@ -1,12 +1,12 @@
 //! Holds the state shared by the components of a simulated node.
 
 use super::container::Spawner;
-use super::image::Images;
+use super::image::FakeImageStore;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 
-pub(super) struct Context {
+pub(super) struct FakeNodeContext {
     pub(super) node: String,
     /// The version that the kubelet reports: the version of the API server.
     pub(super) version: String,
@@ -15,7 +15,7 @@ pub(super) struct Context {
     /// The directory for the files of pods.
     pub(super) pods: PathBuf,
     pub(super) client: kube::Client,
-    pub(super) images: Arc<Mutex<Images>>,
+    pub(super) images: Arc<Mutex<FakeImageStore>>,
     pub(super) spawner: Spawner,
     /// Whether pods reach the API server over IPv6, as in an IPv6-only cluster.
     pub(super) only_ipv6: AtomicBool,
@@ -27,7 +27,7 @@ pub(super) struct Context {
     pub(super) streams_port: u16,
 }
 
-impl Context {
+impl FakeNodeContext {
     pub(super) fn pod_address(&self) -> String {
         self.pod_address.lock().unwrap().clone()
     }

@@ -1,11 +1,11 @@
 //! Reads objects from a test cluster without running kubectl.
 
-use super::cluster::Cluster;
+use super::cluster::TestCluster;
 use kube::api::{Api, ApiResource, DynamicObject, GroupVersionKind, ListParams};
 use serde_json::Value;
 use std::time::Duration;
 
-impl Cluster {
+impl TestCluster {
     /// Returns an object or a list, given `kubectl get` arguments, or `None` if it does not exist.
     ///
     /// Avoids kubectl where possible, because tests poll often and each run takes 0.1 s of CPU.

@@ -13,13 +13,13 @@ use std::time::Duration;
 
 /// The OpenShift APIs that a cluster has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Flavour {
+pub struct OpenShiftFlavor {
     /// Whether the cluster has upstream's `Backup` and `EtcdBackup`, which drop unknown fields,
     /// with their feature gate enabled.
     pub upstream_backups: bool,
 }
 
-fn definitions(flavour: Flavour) -> Vec<Value> {
+fn definitions(flavour: OpenShiftFlavor) -> Vec<Value> {
     let with = |properties| json!({"type": "object", "properties": properties});
     let any = || with(json!({"spec": any_fields(), "status": any_fields()}));
     let mut all = vec![
@@ -162,7 +162,7 @@ fn constraints() -> Value {
 }
 
 /// Returns the singleton of each kind, with the fields that operators read.
-fn objects(flavour: Flavour) -> Vec<(&'static str, &'static str, Value)> {
+fn objects(flavour: OpenShiftFlavor) -> Vec<(&'static str, &'static str, Value)> {
     let version = "4.20.0";
     let gates = if flavour.upstream_backups {
         json!({"enabled": [{"name": "AutomatedEtcdBackup"}], "disabled": []})
@@ -220,7 +220,10 @@ fn objects(flavour: Flavour) -> Vec<(&'static str, &'static str, Value)> {
 }
 
 /// Creates the namespaces, the CRDs and, when the API server serves the CRDs, the objects.
-pub(super) async fn make(client: &kube::Client, flavour: Flavour) -> Result<(), kube::Error> {
+pub(super) async fn make(
+    client: &kube::Client,
+    flavour: OpenShiftFlavor,
+) -> Result<(), kube::Error> {
     let namespaces: Api<k8s_openapi::api::core::v1::Namespace> = Api::all(client.clone());
     for name in ["openshift-etcd", "openshift-etcd-operator"] {
         let namespace =

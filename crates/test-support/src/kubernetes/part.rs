@@ -3,16 +3,16 @@
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-pub(super) struct Part {
+pub(super) struct ComponentProcess {
     program: PathBuf,
     args: Vec<String>,
     log: PathBuf,
     child: Option<Child>,
 }
 
-impl Part {
-    pub(super) fn new(program: PathBuf, args: Vec<String>, log: PathBuf) -> Part {
-        Part {
+impl ComponentProcess {
+    pub(super) fn new(program: PathBuf, args: Vec<String>, log: PathBuf) -> ComponentProcess {
+        ComponentProcess {
             program,
             args,
             log,
@@ -20,11 +20,11 @@ impl Part {
         }
     }
 
-    pub(super) fn is_there(&self) -> bool {
+    pub(super) fn is_installed(&self) -> bool {
         self.program.is_file()
     }
 
-    pub(super) fn start_again(&mut self) {
+    pub(super) fn restart(&mut self) {
         self.stop();
         let log = std::fs::File::options()
             .create(true)
@@ -76,7 +76,7 @@ impl Part {
     }
 }
 
-impl Drop for Part {
+impl Drop for ComponentProcess {
     fn drop(&mut self) {
         self.stop();
     }

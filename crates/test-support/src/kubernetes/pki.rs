@@ -1,6 +1,6 @@
 //! Issues the certificates and kubeconfigs of a test control plane.
 
-use crate::pki::{CertificateAuthority, Subject};
+use crate::pki::{CertificateAuthority, CertificateSubject};
 use std::path::{Path, PathBuf};
 
 pub(super) const SERVICE_RANGE: &str = "10.96.0.0/16";
@@ -8,16 +8,16 @@ pub(super) const SERVICE_RANGE: &str = "10.96.0.0/16";
 const SERVICE_ADDRESS: &str = "10.96.0.1";
 
 /// A user of the API server.
-pub(super) struct Identity {
+pub(super) struct ApiUser {
     /// Name of the kubeconfig file, without its extension.
     pub(super) file: String,
     name: String,
     group: Option<&'static str>,
 }
 
-impl Identity {
+impl ApiUser {
     pub(super) fn admin() -> Self {
-        Identity {
+        ApiUser {
             file: "admin".into(),
             name: "kubernetes-admin".into(),
             group: Some("system:masters"),
@@ -25,7 +25,7 @@ impl Identity {
     }
 
     pub(super) fn controller_manager() -> Self {
-        Identity {
+        ApiUser {
             file: "controller-manager".into(),
             name: "system:kube-controller-manager".into(),
             group: None,
@@ -33,7 +33,7 @@ impl Identity {
     }
 
     pub(super) fn scheduler() -> Self {
-        Identity {
+        ApiUser {
             file: "scheduler".into(),
             name: "system:kube-scheduler".into(),
             group: None,
@@ -41,7 +41,7 @@ impl Identity {
     }
 
     pub(super) fn node(name: &str) -> Self {
-        Identity {
+        ApiUser {
             file: format!("kubelet-{name}"),
             name: format!("system:node:{name}"),
             group: Some("system:nodes"),
@@ -64,7 +64,7 @@ impl ClusterPki {
         };
         pki.write("ca.crt", &pki.authority.pem());
         pki.write("ca.key", &pki.authority.key_pem());
-        let server = Subject {
+        let server = CertificateSubject {
             name: "kube-apiserver",
             organization: None,
             hosts: &[
@@ -81,7 +81,7 @@ impl ClusterPki {
         let (cert, key) = pki.authority.issue(server);
         pki.write("apiserver.crt", &cert);
         pki.write("apiserver.key", &key);
-        let (cert, key) = pki.authority.issue(Subject {
+        let (cert, key) = pki.authority.issue(CertificateSubject {
             name: "kube-apiserver-kubelet-client",
             organization: None,
             hosts: &[],
@@ -89,7 +89,7 @@ impl ClusterPki {
         pki.write("apiserver-kubelet-client.crt", &cert);
         pki.write("apiserver-kubelet-client.key", &key);
         // Any key can sign tokens. Its certificate supplies the public key.
-        let (cert, key) = pki.authority.issue(Subject {
+        let (cert, key) = pki.authority.issue(CertificateSubject {
             name: "service-accounts",
             organization: None,
             hosts: &[],
@@ -108,8 +108,8 @@ impl ClusterPki {
     }
 
     /// Writes a kubeconfig for an identity that reaches the API server on this port.
-    pub(super) fn kubeconfig(&self, identity: &Identity, port: u16) -> PathBuf {
-        let (cert, key) = self.authority.issue(Subject {
+    pub(super) fn kubeconfig(&self, identity: &ApiUser, port: u16) -> PathBuf {
+        let (cert, key) = self.authority.issue(CertificateSubject {
             name: &identity.name,
             organization: identity.group,
             hosts: &[],
@@ -125,7 +125,7 @@ impl ClusterPki {
 
     /// Issues a kubelet's serving certificate. Returns the paths of the certificate and its key.
     pub(super) fn serving(&self, node: &str) -> [PathBuf; 2] {
-        let (cert, key) = self.authority.issue(Subject {
+        let (cert, key) = self.authority.issue(CertificateSubject {
             name: &format!("system:node:{node}"),
             organization: Some("system:nodes"),
             hosts: &["127.0.0.1"],

@@ -1,9 +1,9 @@
 //! Runs one pod and reports its status until the pod terminates or is deleted.
 
 use super::container::signal;
-use super::container_status::{State, Status, container_status, now};
-use super::launcher::Launcher;
-use super::node_context::Context;
+use super::container_status::{FakeContainerState, FakeContainerStatus, container_status, now};
+use super::launcher::ContainerLauncher;
+use super::node_context::FakeNodeContext;
 use super::volumes;
 use k8s_openapi::api::core::v1::{Container, Event, Pod, PodSpec};
 use kube::api::{Api, DeleteParams, Patch, PatchParams, PostParams};
@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Wish {
+pub(super) enum DesiredPodState {
     Run,
     /// The pod was deleted and must end within this time.
     End {
@@ -26,23 +26,23 @@ pub(super) enum Wish {
     Kill,
 }
 
-struct Worker {
-    context: Arc<Context>,
+struct PodWorker {
+    context: Arc<FakeNodeContext>,
     pod: Pod,
     spec: PodSpec,
     dir: PathBuf,
-    statuses: BTreeMap<String, Status>,
+    statuses: BTreeMap<String, FakeContainerStatus>,
     /// Why the pod failed, other than by its containers.
     failed: Option<(&'static str, String)>,
-    wishes: watch::Receiver<Wish>,
+    wishes: watch::Receiver<DesiredPodState>,
     kill: watch::Receiver<bool>,
 }
 
 /// Runs a pod to its end.
 pub(super) async fn run(
-    context: Arc<Context>,
+    context: Arc<FakeNodeContext>,
     pod: Pod,
-    wishes: watch::Receiver<Wish>,
+    wishes: watch::Receiver<DesiredPodState>,
     kill: watch::Receiver<bool>,
 ) {
     let Some(spec) = pod.spec.clone() else {
@@ -53,7 +53,7 @@ pub(super) async fn run(
         .join(pod.metadata.uid.as_deref().unwrap_or_default());
     let phase = pod.status.as_ref().and_then(|status| status.phase.clone());
     let over = matches!(phase.as_deref(), Some("Succeeded" | "Failed"));
-    let mut worker = Worker {
+    let mut worker = PodWorker {
         context,
         dir,
         statuses: BTreeMap::new(),
@@ -63,13 +63,13 @@ pub(super) async fn run(
         spec,
         pod,
     };
-    if !over && *worker.wishes.borrow() == Wish::Run {
+    if !over && *worker.wishes.borrow() == DesiredPodState::Run {
         worker.live().await;
     }
     worker.wait_for_deletion().await;
 }
 
-impl Worker {
+impl PodWorker {
     fn api<K>(&self) -> Api<K>
     where
         K: kube::Resource<Scope = k8s_openapi::NamespaceResourceScope>,
@@ -89,9 +89,9 @@ impl Worker {
             .iter()
             .map(|container| {
                 let image = container.image.clone().unwrap_or_default();
-                let status = Status {
+                let status = FakeContainerStatus {
                     image,
-                    ..Status::default()
+                    ..FakeContainerStatus::default()
                 };
                 (container.name.clone(), status)
             })
@@ -155,10 +155,11 @@ impl Worker {
         volumes: &BTreeMap<String, PathBuf>,
         deadline: Option<Instant>,
     ) {
-        let (sender, mut updates) = tokio::sync::mpsc::unbounded_channel::<(String, Status)>();
+        let (sender, mut updates) =
+            tokio::sync::mpsc::unbounded_channel::<(String, FakeContainerStatus)>();
         let stop = watch::Sender::new(false);
         for container in containers {
-            let launcher = Launcher {
+            let launcher = ContainerLauncher {
                 context: self.context.clone(),
                 pod: self.pod.clone(),
                 container: container.clone(),
@@ -215,11 +216,14 @@ impl Worker {
 
     /// Sends SIGTERM, then SIGKILL after the grace period. A container that was still starting
     /// reports as running later, so this returns only when all launchers are done.
-    async fn stop(&mut self, updates: &mut tokio::sync::mpsc::UnboundedReceiver<(String, Status)>) {
+    async fn stop(
+        &mut self,
+        updates: &mut tokio::sync::mpsc::UnboundedReceiver<(String, FakeContainerStatus)>,
+    ) {
         let grace_s = match &*self.wishes.borrow() {
-            Wish::End { grace_s } => *grace_s,
-            Wish::Kill => 0,
-            Wish::Run => self
+            DesiredPodState::End { grace_s } => *grace_s,
+            DesiredPodState::Kill => 0,
+            DesiredPodState::Run => self
                 .spec
                 .termination_grace_period_seconds
                 .and_then(|seconds| seconds.try_into().ok())
@@ -233,7 +237,7 @@ impl Worker {
             tokio::select! {
                 update = updates.recv() => match update {
                     Some((container, status)) => {
-                        if let (State::Running { .. }, Some(pid)) = (&status.state, status.pid) {
+                        if let (FakeContainerState::Running { .. }, Some(pid)) = (&status.state, status.pid) {
                             signal(pid, name(is_killing));
                         }
                         self.statuses.insert(container, status);
@@ -250,7 +254,7 @@ impl Worker {
 
     fn signal_running(&self, name: &str) {
         for status in self.statuses.values() {
-            if let (State::Running { .. }, Some(pid)) = (&status.state, status.pid) {
+            if let (FakeContainerState::Running { .. }, Some(pid)) = (&status.state, status.pid) {
                 signal(pid, name);
             }
         }
@@ -259,10 +263,10 @@ impl Worker {
     /// Waits until the terminated pod is deleted, and confirms the deletion to the API server.
     async fn wait_for_deletion(&mut self) {
         loop {
-            if *self.kill.borrow() || *self.wishes.borrow() == Wish::Kill {
+            if *self.kill.borrow() || *self.wishes.borrow() == DesiredPodState::Kill {
                 break;
             }
-            if matches!(*self.wishes.borrow(), Wish::End { .. }) {
+            if matches!(*self.wishes.borrow(), DesiredPodState::End { .. }) {
                 self.publish().await;
                 let params = DeleteParams::default().grace_period(0);
                 let params = DeleteParams {
@@ -309,7 +313,10 @@ impl Worker {
 
     /// Writes the status to the API server, with a few retries.
     async fn publish(&self) {
-        if self.statuses.is_empty() || *self.kill.borrow() || *self.wishes.borrow() == Wish::Kill {
+        if self.statuses.is_empty()
+            || *self.kill.borrow()
+            || *self.wishes.borrow() == DesiredPodState::Kill
+        {
             return;
         }
         let patch = Patch::Merge(json!({"status": self.status()}));
@@ -330,10 +337,11 @@ impl Worker {
 
     fn status(&self) -> Value {
         let statuses = || self.statuses.values();
-        let ready = statuses().all(|status| matches!(status.state, State::Running { .. }));
+        let ready =
+            statuses().all(|status| matches!(status.state, FakeContainerState::Running { .. }));
         let ends: Vec<_> = statuses()
             .filter_map(|status| match &status.state {
-                State::Terminated(end) => Some(end.code),
+                FakeContainerState::Terminated(end) => Some(end.code),
                 _ => None,
             })
             .collect();
@@ -395,9 +403,12 @@ impl Worker {
 }
 
 /// Returns when the pod must end.
-async fn interrupted(wishes: &mut watch::Receiver<Wish>, kill: &mut watch::Receiver<bool>) {
+async fn interrupted(
+    wishes: &mut watch::Receiver<DesiredPodState>,
+    kill: &mut watch::Receiver<bool>,
+) {
     tokio::select! {
-        _ = wishes.wait_for(|wish| *wish != Wish::Run) => {}
+        _ = wishes.wait_for(|wish| *wish != DesiredPodState::Run) => {}
         _ = kill.wait_for(|kill| *kill) => {}
     }
 }

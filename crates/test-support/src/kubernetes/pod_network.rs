@@ -1,9 +1,9 @@
 //! Configures the addresses that pods use.
 
-use super::cluster::Cluster;
+use super::cluster::TestCluster;
 use std::sync::atomic::Ordering;
 
-impl Cluster {
+impl TestCluster {
     /// Makes new pods on a node reach the API server over IPv6 only.
     pub fn use_only_ipv6(&self, node: &str) {
         let context = &self.contexts[node];

@@ -1,6 +1,6 @@
 //! Provides a pod's volumes as files and directories on the host.
 
-use super::node_context::Context;
+use super::node_context::FakeNodeContext;
 use k8s_openapi::api::authentication::v1::{BoundObjectReference, TokenRequest, TokenRequestSpec};
 use k8s_openapi::api::core::v1::{
     ConfigMap, DownwardAPIVolumeFile, HostPathVolumeSource, PersistentVolume,
@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 /// Returns the path of each volume. Errors are worded like the kubelet's events.
 pub(super) async fn prepare(
-    context: &Context,
+    context: &FakeNodeContext,
     pod: &Pod,
     dir: &Path,
 ) -> Result<BTreeMap<String, PathBuf>, String> {
@@ -36,7 +36,7 @@ pub(super) async fn prepare(
 }
 
 async fn one(
-    context: &Context,
+    context: &FakeNodeContext,
     pod: &Pod,
     volume: &Volume,
     own: PathBuf,
@@ -65,7 +65,7 @@ fn write(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
 }
 
 /// Resolves a hostPath under the node's root.
-fn host_path(context: &Context, host: &HostPathVolumeSource) -> Result<PathBuf, String> {
+fn host_path(context: &FakeNodeContext, host: &HostPathVolumeSource) -> Result<PathBuf, String> {
     let path = context.root.join(host.path.trim_start_matches('/'));
     let failed = |error: std::io::Error| format!("{}: {error}", host.path);
     let is_not = |what: &str| {
@@ -99,7 +99,11 @@ fn host_path(context: &Context, host: &HostPathVolumeSource) -> Result<PathBuf, 
 }
 
 /// Resolves a PVC that is bound to a hostPath volume.
-async fn claimed(context: &Context, namespace: &str, name: &str) -> Result<PathBuf, String> {
+async fn claimed(
+    context: &FakeNodeContext,
+    namespace: &str,
+    name: &str,
+) -> Result<PathBuf, String> {
     let claims: Api<PersistentVolumeClaim> = Api::namespaced(context.client.clone(), namespace);
     let claim = claims.get(name).await.map_err(|error| error.to_string())?;
     let volume = claim.spec.and_then(|spec| spec.volume_name);
@@ -117,7 +121,11 @@ async fn claimed(context: &Context, namespace: &str, name: &str) -> Result<PathB
 
 type Files = BTreeMap<String, Vec<u8>>;
 
-async fn config_map(context: &Context, namespace: &str, name: &str) -> Result<Files, String> {
+async fn config_map(
+    context: &FakeNodeContext,
+    namespace: &str,
+    name: &str,
+) -> Result<Files, String> {
     let maps: Api<ConfigMap> = Api::namespaced(context.client.clone(), namespace);
     let map = maps.get(name).await.map_err(|error| error.to_string())?;
     let text = map.data.unwrap_or_default();
@@ -128,7 +136,7 @@ async fn config_map(context: &Context, namespace: &str, name: &str) -> Result<Fi
 }
 
 /// The content of a Secret that may be missing.
-async fn secret(context: &Context, namespace: &str, name: &str) -> Result<Files, String> {
+async fn secret(context: &FakeNodeContext, namespace: &str, name: &str) -> Result<Files, String> {
     let secrets: Api<Secret> = Api::namespaced(context.client.clone(), namespace);
     let secret = secrets.get_opt(name).await;
     let secret = secret.map_err(|error| error.to_string())?;
@@ -136,7 +144,7 @@ async fn secret(context: &Context, namespace: &str, name: &str) -> Result<Files,
     Ok(data.map(|(name, bytes)| (name, bytes.0)).collect())
 }
 
-fn downward(context: &Context, pod: &Pod, items: &[DownwardAPIVolumeFile]) -> Files {
+fn downward(context: &FakeNodeContext, pod: &Pod, items: &[DownwardAPIVolumeFile]) -> Files {
     let fields = items.iter().filter_map(|item| {
         let field = item.field_ref.as_ref()?;
         let value = field_of(context, pod, &field.field_path)?;
@@ -146,7 +154,7 @@ fn downward(context: &Context, pod: &Pod, items: &[DownwardAPIVolumeFile]) -> Fi
 }
 
 /// A field of a pod, as the downward API names it.
-pub(super) fn field_of(context: &Context, pod: &Pod, path: &str) -> Option<String> {
+pub(super) fn field_of(context: &FakeNodeContext, pod: &Pod, path: &str) -> Option<String> {
     let metadata = &pod.metadata;
     let keyed = |map: &Option<BTreeMap<String, String>>, prefix: &str| {
         let key = path.strip_prefix(prefix)?.strip_suffix("']")?;
@@ -165,7 +173,7 @@ pub(super) fn field_of(context: &Context, pod: &Pod, path: &str) -> Option<Strin
 }
 
 async fn projected(
-    context: &Context,
+    context: &FakeNodeContext,
     pod: &Pod,
     source: &ProjectedVolumeSource,
 ) -> Result<Files, String> {
@@ -202,7 +210,7 @@ async fn projected(
 
 /// A token of the pod's service account, bound to the pod.
 async fn token_of(
-    context: &Context,
+    context: &FakeNodeContext,
     pod: &Pod,
     audience: Option<&str>,
     expiration_s: Option<i64>,

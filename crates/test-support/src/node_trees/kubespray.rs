@@ -1,11 +1,11 @@
 //! Lays out kubespray nodes with etcd as a host service.
 
-use super::Node;
+use super::NodeTreeWriter;
 
 /// An address from a range reserved for documentation.
 const ELSEWHERE: &str = "https://203.0.113.7:2379";
 
-impl Node<'_> {
+impl NodeTreeWriter<'_> {
     /// kubernetes-sigs/kubespray: `roles/etcd/templates/etcd.env.j2`, `etcd-host.service.j2`,
     /// `make-ssl-etcd.sh.j2`.
     pub(super) fn kubespray(&self) {

@@ -1,8 +1,8 @@
 //! Lays out the platforms on which etcd has neither a manifest nor a unit.
 
-use super::Node;
+use super::NodeTreeWriter;
 
-impl Node<'_> {
+impl NodeTreeWriter<'_> {
     /// kubernetes/kops: `nodeup/pkg/model/kube_apiserver.go`, `context.go`. The events etcd is
     /// omitted.
     pub(super) fn kops(&self, srv: &str) {

@@ -3,7 +3,7 @@
 //! Root without capabilities, as in a pod, can read only its own files and those readable by its
 //! group or by everyone.
 
-use super::Kind;
+use super::NodeTreeKind;
 use std::os::unix::fs::{PermissionsExt, lchown};
 use std::path::Path;
 
@@ -12,27 +12,27 @@ pub const ETCD: u32 = 52034;
 const ROOT: u32 = 0;
 
 /// A path that belongs to the `etcd` user.
-struct Owned {
+struct EtcdOwnedPath {
     path: &'static str,
     group: u32,
     /// The mode of the path itself, not of its contents.
     mode: Option<u32>,
 }
 
-const fn of_etcd(path: &'static str, group: u32, mode: Option<u32>) -> Owned {
-    Owned { path, group, mode }
+const fn of_etcd(path: &'static str, group: u32, mode: Option<u32>) -> EtcdOwnedPath {
+    EtcdOwnedPath { path, group, mode }
 }
 
-impl Kind {
+impl NodeTreeKind {
     /// Returns the paths that `etcd` owns recursively.
-    fn of_etcd(self) -> &'static [Owned] {
-        const KUBESPRAY_KUBEADM: [Owned; 1] = [of_etcd("/var/lib/etcd", ETCD, Some(0o700))];
-        const KUBESPRAY: [Owned; 2] = [
+    fn of_etcd(self) -> &'static [EtcdOwnedPath] {
+        const KUBESPRAY_KUBEADM: [EtcdOwnedPath; 1] = [of_etcd("/var/lib/etcd", ETCD, Some(0o700))];
+        const KUBESPRAY: [EtcdOwnedPath; 2] = [
             of_etcd("/etc/ssl/etcd/ssl", ROOT, Some(0o700)),
             of_etcd("/var/lib/etcd", ROOT, Some(0o700)),
         ];
         // rancher/rke2: `pkg/executor/staticpod/staticpod.go`, `chownr`.
-        const RKE2_HARDENED: [Owned; 4] = [
+        const RKE2_HARDENED: [EtcdOwnedPath; 4] = [
             of_etcd("/var/lib/rancher/rke2/server/db/etcd", ETCD, Some(0o700)),
             of_etcd(
                 "/var/lib/rancher/rke2/server/tls/etcd/server-ca.crt",
@@ -50,22 +50,22 @@ impl Kind {
                 None,
             ),
         ];
-        const K0S: [Owned; 4] = [
+        const K0S: [EtcdOwnedPath; 4] = [
             of_etcd("/var/lib/k0s/etcd", ROOT, Some(0o700)),
             of_etcd("/var/lib/k0s/pki/etcd", ROOT, Some(0o711)),
             of_etcd("/var/lib/k0s/pki/apiserver-etcd-client.crt", ROOT, None),
             of_etcd("/var/lib/k0s/pki/apiserver-etcd-client.key", ROOT, None),
         ];
-        const TALOS: [Owned; 2] = [
+        const TALOS: [EtcdOwnedPath; 2] = [
             of_etcd("/system/secrets/etcd", ETCD, Some(0o700)),
             of_etcd("/var/lib/etcd", ETCD, Some(0o700)),
         ];
         match self {
-            Kind::KubesprayKubeadm => &KUBESPRAY_KUBEADM,
-            Kind::Kubespray | Kind::KubesprayWithoutEtcd => &KUBESPRAY,
-            Kind::Rke2Hardened => &RKE2_HARDENED,
-            Kind::K0s => &K0S,
-            Kind::Talos => &TALOS,
+            NodeTreeKind::KubesprayKubeadm => &KUBESPRAY_KUBEADM,
+            NodeTreeKind::Kubespray | NodeTreeKind::KubesprayWithoutEtcd => &KUBESPRAY,
+            NodeTreeKind::Rke2Hardened => &RKE2_HARDENED,
+            NodeTreeKind::K0s => &K0S,
+            NodeTreeKind::Talos => &TALOS,
             _ => &[],
         }
     }
@@ -73,7 +73,7 @@ impl Kind {
     /// Applies the ownership and mode changes that the platform makes whenever it starts etcd.
     ///
     /// Ownership is unchanged unless the test runs as root.
-    pub fn start_etcd(self, root: &Path) {
+    pub fn apply_startup_permissions(self, root: &Path) {
         let place = |path: &str| root.join(path.trim_start_matches('/'));
         for owned in self.of_etcd() {
             let path = place(owned.path);
@@ -85,14 +85,17 @@ impl Kind {
         // kubernetes-sigs/kubespray: `roles/etcd/tasks/refresh_config.yml`. Ansible writes a new
         // file and renames it.
         let settings = place("/etc/etcd.env");
-        if self == Kind::Kubespray {
+        if self == NodeTreeKind::Kubespray {
             let new = place("/etc/.etcd.env");
             std::fs::copy(&settings, &new).unwrap();
             std::fs::rename(new, settings).unwrap();
         }
         // openshift/cluster-etcd-operator: `bindata/etcd/pod.gotpl.yaml`, the container `setup`.
         let backups = place("/var/lib/etcd-auto-backup");
-        let closes = matches!(self, Kind::OpenShift | Kind::OpenShiftWithFencing);
+        let closes = matches!(
+            self,
+            NodeTreeKind::OpenShift | NodeTreeKind::OpenShiftWithFencing
+        );
         if closes && backups.exists() {
             std::fs::set_permissions(backups, PermissionsExt::from_mode(0o600)).unwrap();
         }

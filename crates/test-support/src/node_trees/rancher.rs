@@ -1,11 +1,11 @@
 //! Lays out k3s and RKE2 nodes.
 
-use super::Node;
+use super::NodeTreeWriter;
 use crate::node_texts::{K3S_UNIT, RKE2_API_SERVER, RKE2_ETCD};
 
 const RKE2: &str = "/var/lib/rancher/rke2";
 
-impl Node<'_> {
+impl NodeTreeWriter<'_> {
     /// k3s-io/k3s: `pkg/etcd/etcd.go`, `pkg/daemons/executor/executor.go`, and "Backup and Restore"
     /// in its documentation.
     pub(super) fn k3s(&self) {

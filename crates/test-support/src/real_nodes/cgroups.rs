@@ -86,7 +86,7 @@ pub(super) fn freeze(groups: &[PathBuf], frozen: bool) -> Result<(), String> {
 }
 
 /// Removes the cgroups with this prefix whose cluster was killed and has no directory left.
-pub fn remove_left(prefix: &str) {
+pub fn remove_stale(prefix: &str) {
     let is_left = |group: &PathBuf| {
         let name = group.file_name().unwrap_or_default().to_string_lossy();
         let folder = name.rsplit_once("-node").map(|(cluster, _)| cluster);

@@ -2,23 +2,23 @@
 
 use super::network::{MAX_NODES, PREFIX, Switch};
 use super::node::RealNode;
-use super::{Filesystem, Kit, cgroups, kubeadm};
-use crate::requirement::patience;
-use crate::scratch_dir::ScratchDir;
+use super::{NodeFilesystem, NodeKit, cgroups, kubeadm};
+use crate::requirement::scaled_timeout;
+use crate::scratch_dir::TestDir;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 /// The prefix of each cluster's temporary directory.
-pub const PREFIX_OF_FOLDERS: &str = "lifeboat-nodes-";
+pub const CLUSTER_DIR_PREFIX: &str = "lifeboat-nodes-";
 const READY_WITHIN: Duration = Duration::from_secs(240);
 
 #[derive(Debug, Clone)]
-pub struct Options {
-    pub kit: Kit,
+pub struct KubeadmOptions {
+    pub kit: NodeKit,
     /// Number of control-plane nodes.
     pub nodes: usize,
-    pub filesystem: Filesystem,
+    pub filesystem: NodeFilesystem,
 }
 
 /// A running cluster, stopped on drop.
@@ -26,20 +26,23 @@ pub struct Options {
 pub struct KubeadmCluster {
     pub(super) nodes: Vec<RealNode>,
     pub(super) switch: Switch,
-    dir: ScratchDir,
-    options: Options,
+    dir: TestDir,
+    options: KubeadmOptions,
 }
 
 impl KubeadmCluster {
     /// Starts the nodes and runs `kubeadm init` and `kubeadm join --control-plane`, calling
     /// `on_step` after each step.
-    pub fn start(options: Options, on_step: &dyn Fn(&str)) -> Result<KubeadmCluster, String> {
-        if let Some(missing) = super::missing(options.filesystem) {
+    pub fn start(
+        options: KubeadmOptions,
+        on_step: &dyn Fn(&str),
+    ) -> Result<KubeadmCluster, String> {
+        if let Some(missing) = super::missing_prerequisite(options.filesystem) {
             return Err(missing);
         }
         let switch = Switch::create()?;
-        let dir = ScratchDir::create(PREFIX_OF_FOLDERS);
-        cgroups::remove_left(PREFIX_OF_FOLDERS);
+        let dir = TestDir::create(CLUSTER_DIR_PREFIX);
+        cgroups::remove_stale(CLUSTER_DIR_PREFIX);
         let mut cluster = KubeadmCluster {
             nodes: Vec::new(),
             switch,
@@ -101,7 +104,7 @@ impl KubeadmCluster {
 
     /// Returns what a host process needs to reach a node's API server: a PID whose network to
     /// enter, and an admin kubeconfig.
-    pub fn way_to(&self, node: &RealNode) -> Result<(u32, PathBuf), String> {
+    pub fn api_access(&self, node: &RealNode) -> Result<(u32, PathBuf), String> {
         let pid = node.first_process();
         let pid = pid.ok_or_else(|| format!("{} is switched off", node.name()))?;
         let config = node.run_ok(&["cat", "/etc/kubernetes/admin.conf"])?;
@@ -116,13 +119,13 @@ impl KubeadmCluster {
     /// Returns a host command that can reach the API server of the first running node.
     pub fn command(&self, program: &Path) -> Result<Command, String> {
         let on = self.nodes.iter().find(|node| node.is_on());
-        self.command_beside(on.ok_or("all nodes are switched off")?, program)
+        self.command_for_node(on.ok_or("all nodes are switched off")?, program)
     }
 
     /// Returns a host command that can reach the API server of `node`.
-    pub fn command_beside(&self, node: &RealNode, program: &Path) -> Result<Command, String> {
-        let (pid, kubeconfig) = self.way_to(node)?;
-        Ok(in_network_of(pid, &kubeconfig, program))
+    pub fn command_for_node(&self, node: &RealNode, program: &Path) -> Result<Command, String> {
+        let (pid, kubeconfig) = self.api_access(node)?;
+        Ok(command_in_network(pid, &kubeconfig, program))
     }
 
     /// Adds a control-plane node and waits until it is ready.
@@ -202,7 +205,7 @@ impl KubeadmCluster {
         let Some(first) = on.first() else {
             return Ok(());
         };
-        let deadline = Instant::now() + patience(READY_WITHIN);
+        let deadline = Instant::now() + scaled_timeout(READY_WITHIN);
         let lines = |command: &[&str]| {
             let printed = first.run(command).stdout;
             String::from_utf8_lossy(&printed).into_owned()
@@ -238,7 +241,7 @@ impl KubeadmCluster {
 
 /// Returns a host command that runs in the network namespace of `pid`.
 #[must_use]
-pub fn in_network_of(pid: u32, kubeconfig: &Path, program: &Path) -> Command {
+pub fn command_in_network(pid: u32, kubeconfig: &Path, program: &Path) -> Command {
     let mut command = Command::new("nsenter");
     command
         .arg(format!("--net=/proc/{pid}/ns/net"))

@@ -10,18 +10,18 @@ use std::time::{Duration, Instant};
 const BYTES: u64 = 12 << 30;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Filesystem {
+pub enum NodeFilesystem {
     #[default]
     Ext4,
     XfsWithReflinks,
 }
 
-impl Filesystem {
+impl NodeFilesystem {
     /// Returns the mkfs command and the Debian package that provides it.
     pub(super) fn maker(self) -> (&'static str, &'static str) {
         match self {
-            Filesystem::Ext4 => ("mkfs.ext4", "e2fsprogs"),
-            Filesystem::XfsWithReflinks => ("mkfs.xfs", "xfsprogs"),
+            NodeFilesystem::Ext4 => ("mkfs.ext4", "e2fsprogs"),
+            NodeFilesystem::XfsWithReflinks => ("mkfs.xfs", "xfsprogs"),
         }
     }
 }
@@ -32,7 +32,7 @@ pub(super) fn path(dir: &Path) -> PathBuf {
 
 /// Creates the disk if needed and waits until it is unused. A node releases its disk shortly after
 /// powering off.
-pub(super) fn provide(dir: &Path, filesystem: Filesystem) -> Result<(), String> {
+pub(super) fn provide(dir: &Path, filesystem: NodeFilesystem) -> Result<(), String> {
     let path = path(dir);
     let (maker, package) = filesystem.maker();
     if !path.exists() {
@@ -41,8 +41,8 @@ pub(super) fn provide(dir: &Path, filesystem: Filesystem) -> Result<(), String> 
         let mut make = Command::new(maker);
         match filesystem {
             // Reserve no blocks for root, so that a full disk is full for everyone.
-            Filesystem::Ext4 => make.args(["-q", "-m", "0", "-E", "nodiscard"]),
-            Filesystem::XfsWithReflinks => make.args(["-q", "-K", "-m", "reflink=1"]),
+            NodeFilesystem::Ext4 => make.args(["-q", "-m", "0", "-E", "nodiscard"]),
+            NodeFilesystem::XfsWithReflinks => make.args(["-q", "-K", "-m", "reflink=1"]),
         };
         let output = make.arg(&path).output();
         let output =

@@ -3,7 +3,7 @@
 use super::cgroups;
 use super::cluster::KubeadmCluster;
 use super::node::RealNode;
-use crate::kubernetes::faults::Fault;
+use crate::kubernetes::faults::ClusterFault;
 
 /// The node services that do not run in containers.
 const SERVICES: [&str; 2] = ["kubelet", "containerd"];
@@ -16,7 +16,7 @@ const FILLER: &str = "/filler";
 impl KubeadmCluster {
     /// Applies a fault to `node/NODE`, `disk/NODE`, `kubelet/NODE`, `containerd/NODE` or
     /// `CONTAINER/NODE`, such as `etcd/node1`.
-    pub fn fault(&mut self, fault: Fault, target: &str) -> Result<(), String> {
+    pub fn fault(&mut self, fault: ClusterFault, target: &str) -> Result<(), String> {
         let (part, name) = target
             .split_once('/')
             .ok_or_else(|| format!("{target:?}: expected a part and a node, such as etcd/node1"))?;
@@ -30,27 +30,28 @@ impl KubeadmCluster {
         }
     }
 
-    fn fault_of_node(&mut self, fault: Fault, name: &str) -> Result<(), String> {
+    fn fault_of_node(&mut self, fault: ClusterFault, name: &str) -> Result<(), String> {
         match fault {
-            Fault::Stop => self.node_mut(name)?.power_off(),
-            Fault::Start if self.node(name)?.is_on() => {
+            ClusterFault::Stop => self.node_mut(name)?.power_off(),
+            ClusterFault::Start if self.node(name)?.is_on() => {
                 return Err(format!("{name} is switched on already"));
             }
-            Fault::Start | Fault::Restart => {
+            ClusterFault::Start | ClusterFault::Restart => {
                 self.node_mut(name)?.power_off();
                 let found = self.nodes.iter_mut().find(|node| node.name() == name);
                 let Some(node) = found else { return Ok(()) };
                 node.start(&self.switch)?;
                 node.wait_until_ready()?;
             }
-            Fault::Freeze | Fault::Thaw => {
-                cgroups::freeze(&self.node(name)?.cgroups(), fault == Fault::Freeze)?;
+            ClusterFault::Freeze | ClusterFault::Thaw => {
+                cgroups::freeze(&self.node(name)?.cgroups(), fault == ClusterFault::Freeze)?;
             }
-            Fault::Cut | Fault::Heal => {
+            ClusterFault::Cut | ClusterFault::Heal => {
                 let number = self.node(name)?.number();
-                self.switch.set_connected(number, fault == Fault::Heal)?;
+                self.switch
+                    .set_connected(number, fault == ClusterFault::Heal)?;
             }
-            Fault::Fill | Fault::MakeReadOnly => {
+            ClusterFault::Fill | ClusterFault::MakeReadOnly => {
                 return Err(format!("{fault:?} is for disk/{name}"));
             }
         }
@@ -58,9 +59,9 @@ impl KubeadmCluster {
     }
 }
 
-fn fault_of_disk(fault: Fault, node: &RealNode) -> Result<(), String> {
+fn fault_of_disk(fault: ClusterFault, node: &RealNode) -> Result<(), String> {
     match fault {
-        Fault::Fill => {
+        ClusterFault::Fill => {
             // The last blocks are filled one by one.
             let fill = "
                 free=$(df --output=avail -B1 / | tail -1)
@@ -70,9 +71,9 @@ fn fault_of_disk(fault: Fault, node: &RealNode) -> Result<(), String> {
                 sync $1";
             node.run_ok(&["bash", "-c", fill, "fill", FILLER]).map(drop)
         }
-        Fault::Heal => node.run_ok(&["rm", "-f", FILLER]).map(drop),
+        ClusterFault::Heal => node.run_ok(&["rm", "-f", FILLER]).map(drop),
         // Simulates an I/O error. Only restarting the node repairs it.
-        Fault::MakeReadOnly => {
+        ClusterFault::MakeReadOnly => {
             let abort = "mount -o remount,abort / || xfs_io -x -c shutdown /";
             let _ = node.run(&["sh", "-c", abort]);
             if node.run(&["touch", "/etc/try"]).status.success() {
@@ -85,20 +86,20 @@ fn fault_of_disk(fault: Fault, node: &RealNode) -> Result<(), String> {
     }
 }
 
-fn fault_of_service(fault: Fault, service: &str, node: &RealNode) -> Result<(), String> {
+fn fault_of_service(fault: ClusterFault, service: &str, node: &RealNode) -> Result<(), String> {
     let signal = |signal: &str| {
         let kill = format!("kill {signal} $(cat /run/{service}.pid)");
         node.run_ok(&["sh", "-c", &kill]).map(drop)
     };
     match fault {
-        Fault::Stop => {
+        ClusterFault::Stop => {
             node.run_ok(&["touch", &format!("/run/{service}.stopped")])?;
             signal("-KILL")
         }
-        Fault::Start => node.run_ok(&["systemctl", "start", service]).map(drop),
-        Fault::Restart => signal("-KILL"),
-        Fault::Freeze => signal("-STOP"),
-        Fault::Thaw => signal("-CONT"),
+        ClusterFault::Start => node.run_ok(&["systemctl", "start", service]).map(drop),
+        ClusterFault::Restart => signal("-KILL"),
+        ClusterFault::Freeze => signal("-STOP"),
+        ClusterFault::Thaw => signal("-CONT"),
         _ => Err(format!(
             "{service} can be stopped, started, restarted, frozen or thawed"
         )),
@@ -107,9 +108,9 @@ fn fault_of_service(fault: Fault, service: &str, node: &RealNode) -> Result<(), 
 
 /// Applies a fault to a container. The kubelet restarts containers, so only a static pod can be
 /// stopped, by moving its manifest.
-fn fault_of_container(fault: Fault, container: &str, node: &RealNode) -> Result<(), String> {
+fn fault_of_container(fault: ClusterFault, container: &str, node: &RealNode) -> Result<(), String> {
     let signal = |signal: &str| {
-        let pids = node.processes_of(container)?;
+        let pids = node.container_pids(container)?;
         if pids.is_empty() {
             return Err(format!("{}: no container {container} runs", node.name()));
         }
@@ -121,19 +122,19 @@ fn fault_of_container(fault: Fault, container: &str, node: &RealNode) -> Result<
     };
     let manifest = format!("{container}.yaml");
     match fault {
-        Fault::Stop => {
+        ClusterFault::Stop => {
             node.run_ok(&["mkdir", "-p", STOPPED])?;
             let from = format!("{MANIFESTS}/{manifest}");
             let moved = node.run_ok(&["mv", &from, STOPPED]).map(drop);
             moved.map_err(|problem| format!("only a static pod can be stopped: {problem}"))
         }
-        Fault::Start => {
+        ClusterFault::Start => {
             let from = format!("{STOPPED}/{manifest}");
             node.run_ok(&["mv", &from, MANIFESTS]).map(drop)
         }
-        Fault::Restart => signal("-KILL"),
-        Fault::Freeze => signal("-STOP"),
-        Fault::Thaw => signal("-CONT"),
+        ClusterFault::Restart => signal("-KILL"),
+        ClusterFault::Freeze => signal("-STOP"),
+        ClusterFault::Thaw => signal("-CONT"),
         _ => Err(format!(
             "{container} can be stopped, started, restarted, frozen or thawed"
         )),
@@ -149,7 +150,7 @@ pub struct RunningContainer {
 
 impl RealNode {
     /// Returns the running containers with this name.
-    pub fn containers_of(&self, name: &str) -> Result<Vec<RunningContainer>, String> {
+    pub fn running_containers(&self, name: &str) -> Result<Vec<RunningContainer>, String> {
         let filter = format!("labels.\"io.kubernetes.container.name\"=={name}");
         let ids = self.run_ok(&["ctr", "-n", "k8s.io", "containers", "ls", "-q", &filter])?;
         let tasks = self.run_ok(&["ctr", "-n", "k8s.io", "tasks", "ls"])?;
@@ -163,8 +164,8 @@ impl RealNode {
     }
 
     /// Returns the PIDs, as seen in the node, of the running containers with this name.
-    pub fn processes_of(&self, container: &str) -> Result<Vec<String>, String> {
-        let found = self.containers_of(container)?;
+    pub fn container_pids(&self, container: &str) -> Result<Vec<String>, String> {
+        let found = self.running_containers(container)?;
         Ok(found.into_iter().map(|container| container.pid).collect())
     }
 }

@@ -11,11 +11,12 @@ pub const PAUSE: &str = "3.10.2";
 pub const REVISION: u32 = 2;
 
 /// The version of etcd in nodes for tests.
-pub const ETCD_OF_NODES: etcd_binaries::Version = etcd_binaries::Version(3, 6);
+pub const NODE_ETCD_VERSION: etcd_binaries::EtcdMinorVersion =
+    etcd_binaries::EtcdMinorVersion(3, 6);
 
 /// A kit's directory and the versions that kubeadm needs to know.
 #[derive(Debug, Clone)]
-pub struct Kit {
+pub struct NodeKit {
     pub dir: PathBuf,
     /// The version of Kubernetes, such as `v1.37.2`.
     pub kubernetes: String,
@@ -23,11 +24,11 @@ pub struct Kit {
     pub etcd_tag: String,
 }
 
-impl Kit {
+impl NodeKit {
     /// Returns the kit for these versions, which may not have been built.
     #[must_use]
-    pub fn of(kubernetes: &str, etcd_tag: &str) -> Kit {
-        Kit {
+    pub fn for_versions(kubernetes: &str, etcd_tag: &str) -> NodeKit {
+        NodeKit {
             dir: nodes_dir().join(format!("kit{REVISION}-{kubernetes}-{etcd_tag}")),
             kubernetes: kubernetes.into(),
             etcd_tag: etcd_tag.into(),
@@ -36,13 +37,13 @@ impl Kit {
 
     /// Returns the kit for tests. Skips the test and returns `None` if the host cannot run it.
     #[must_use]
-    pub fn require() -> Option<Kit> {
-        if let Some(missing) = super::missing(super::Filesystem::default()) {
+    pub fn require() -> Option<NodeKit> {
+        if let Some(missing) = super::missing_prerequisite(super::NodeFilesystem::default()) {
             crate::requirement::skip(&format!("nodes with kubelets cannot run here: {missing}"));
             return None;
         }
         let mut versions = binaries::VERSIONS.into_iter();
-        let kit = versions.find_map(|version| Kit::find(version, ETCD_OF_NODES));
+        let kit = versions.find_map(|version| NodeKit::find(version, NODE_ETCD_VERSION));
         if kit.is_none() {
             crate::requirement::skip(
                 "what nodes with kubelets run is not here: run `cargo xtask kubernetes`",
@@ -53,7 +54,10 @@ impl Kit {
 
     /// A kit for these minor versions, if one was built.
     #[must_use]
-    pub fn find(kubernetes: binaries::Version, etcd: etcd_binaries::Version) -> Option<Kit> {
+    pub fn find(
+        kubernetes: binaries::KubernetesMinorVersion,
+        etcd: etcd_binaries::EtcdMinorVersion,
+    ) -> Option<NodeKit> {
         let built = std::fs::read_dir(nodes_dir()).ok()?.flatten();
         built.into_iter().find_map(|entry| {
             let name = entry.file_name().to_string_lossy().into_owned();
@@ -62,7 +66,7 @@ impl Kit {
                 .split_once('-')?;
             let wanted = version.starts_with(&format!("v{kubernetes}."))
                 && tag.starts_with(&format!("{etcd}."));
-            wanted.then(|| Kit::of(version, tag))
+            wanted.then(|| NodeKit::for_versions(version, tag))
         })
     }
 }

@@ -1,12 +1,12 @@
 //! Checks that the host can run nodes with real kubelets.
 
-use super::{Filesystem, cgroups};
+use super::{NodeFilesystem, cgroups};
 use std::path::Path;
 use std::process::Command;
 
 /// Returns the first missing prerequisite and how to get it, if any.
 #[must_use]
-pub fn missing(filesystem: Filesystem) -> Option<String> {
+pub fn missing_prerequisite(filesystem: NodeFilesystem) -> Option<String> {
     let (maker, package) = filesystem.maker();
     let programs = [
         ("unshare", "util-linux"),

@@ -18,10 +18,10 @@ mod missing;
 mod network;
 mod node;
 
-pub use cluster::{KubeadmCluster, Options, PREFIX_OF_FOLDERS, in_network_of};
-pub use disk::Filesystem;
+pub use cluster::{CLUSTER_DIR_PREFIX, KubeadmCluster, KubeadmOptions, command_in_network};
+pub use disk::NodeFilesystem;
 pub use image::{ImageContent, with_libraries, write_image};
-pub use kit::Kit;
-pub use missing::missing;
+pub use kit::NodeKit;
+pub use missing::missing_prerequisite;
 pub use network::MAX_NODES;
 pub use node::RealNode;

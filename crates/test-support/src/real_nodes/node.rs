@@ -1,8 +1,8 @@
 //! Runs one node as a process tree with its own root directory, network, PIDs and cgroups.
 
 use super::network::{PREFIX, Switch, pod_subnet};
-use super::{Filesystem, cgroups, disk};
-use crate::requirement::patience;
+use super::{NodeFilesystem, cgroups, disk};
+use crate::requirement::scaled_timeout;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
@@ -59,7 +59,7 @@ pub struct RealNode {
     group: String,
     dir: PathBuf,
     kit: PathBuf,
-    filesystem: Filesystem,
+    filesystem: NodeFilesystem,
     process: Option<Child>,
 }
 
@@ -70,7 +70,7 @@ impl RealNode {
         cluster: &str,
         dir: PathBuf,
         kit: &Path,
-        filesystem: Filesystem,
+        filesystem: NodeFilesystem,
     ) -> RealNode {
         RealNode {
             number,
@@ -128,7 +128,7 @@ impl RealNode {
             .spawn()
             .map_err(failed("start setpriv (Debian package util-linux)"))?;
         self.process = Some(child);
-        let deadline = Instant::now() + patience(READY_WITHIN);
+        let deadline = Instant::now() + scaled_timeout(READY_WITHIN);
         let first = loop {
             if let Some(pid) = self.first_process() {
                 break pid;
@@ -140,7 +140,7 @@ impl RealNode {
 
     /// Waits until the container runtime is running and has imported its images.
     pub(super) fn wait_until_ready(&mut self) -> Result<(), String> {
-        let deadline = Instant::now() + patience(READY_WITHIN);
+        let deadline = Instant::now() + scaled_timeout(READY_WITHIN);
         while !self.run(&["test", "-e", "/run/ready"]).status.success() {
             self.is_starting(deadline)?;
         }

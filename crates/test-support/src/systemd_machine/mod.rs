@@ -4,7 +4,7 @@
 //! Machines can share a private network.
 
 use crate::private_network::PrivateNetwork;
-use crate::scratch_dir::ScratchDir;
+use crate::scratch_dir::TestDir;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::Arc;
@@ -17,7 +17,7 @@ const BOOTS_WITHIN: Duration = Duration::from_secs(60);
 
 /// A simulated machine whose files persist across power cycles.
 pub struct SystemdMachine {
-    dir: ScratchDir,
+    dir: TestDir,
     network: Arc<PrivateNetwork>,
     programs: PathBuf,
     cgroups: Vec<PathBuf>,
@@ -39,7 +39,7 @@ impl SystemdMachine {
             crate::requirement::skip("no systemd: install Debian's package systemd");
             return None;
         }
-        let dir = ScratchDir::create("lifeboat-systemd-");
+        let dir = TestDir::create("lifeboat-systemd-");
         std::fs::write(dir.path().join("boot.sh"), BOOT).unwrap();
         let mounts: String = mounts.iter().map(|place| format!("{place}\n")).collect();
         std::fs::write(dir.path().join("mounts"), mounts).unwrap();
@@ -67,7 +67,7 @@ impl SystemdMachine {
     }
 
     /// Boots the machine and waits for systemd.
-    pub fn switch_on(&mut self) {
+    pub fn power_on(&mut self) {
         let mut enter = String::new();
         for cgroup in &self.cgroups {
             std::fs::create_dir_all(cgroup).unwrap();
@@ -90,7 +90,7 @@ impl SystemdMachine {
             .spawn()
             .expect("start nsenter (Debian package util-linux)");
         self.process = Some(child);
-        let deadline = Instant::now() + crate::requirement::patience(BOOTS_WITHIN);
+        let deadline = Instant::now() + crate::requirement::scaled_timeout(BOOTS_WITHIN);
         loop {
             let state = self
                 .first_process()

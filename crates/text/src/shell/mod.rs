@@ -25,18 +25,18 @@ use std::fmt::{self, Display};
 pub struct ShellCommand {
     /// The program and its fixed words, after any earlier commands of a pipeline or list.
     head: String,
-    parts: Vec<Part>,
+    parts: Vec<CommandWord>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Part {
-    role: Role,
+struct CommandWord {
+    role: WordRole,
     /// Shell text, in which values are already quoted.
     text: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Role {
+enum WordRole {
     Option,
     Operand,
     /// An operand that begins with `-`, which the program would parse as an option.
@@ -56,7 +56,7 @@ impl ShellCommand {
 
     /// Shows a command that was executed, with its arguments exactly as they were passed.
     pub fn from_argv(program: &'static str, args: impl IntoIterator<Item: Display>) -> Self {
-        let push = |command: Self, arg| command.push(Role::Operand, quote(arg));
+        let push = |command: Self, arg| command.push(WordRole::Operand, quote(arg));
         args.into_iter().fold(Self::new(program), push)
     }
 
@@ -70,8 +70,8 @@ impl ShellCommand {
         Self { head, parts }
     }
 
-    fn push(mut self, role: Role, text: String) -> Self {
-        self.parts.push(Part { role, text });
+    fn push(mut self, role: WordRole, text: String) -> Self {
+        self.parts.push(CommandWord { role, text });
         self
     }
 
@@ -80,9 +80,9 @@ impl ShellCommand {
     pub fn arg(self, value: impl Display) -> Self {
         let value = value.to_string();
         let role = if value.starts_with('-') {
-            Role::AmbiguousOperand
+            WordRole::AmbiguousOperand
         } else {
-            Role::Operand
+            WordRole::Operand
         };
         self.push(role, quote(value))
     }
@@ -94,7 +94,7 @@ impl ShellCommand {
 
     /// Adds fixed options, such as `--yes` or `-o yaml`.
     pub fn flag(self, text: &'static str) -> Self {
-        self.push(Role::Option, text.to_string())
+        self.push(WordRole::Option, text.to_string())
     }
 
     /// Adds fixed options if the condition holds.
@@ -114,7 +114,10 @@ impl ShellCommand {
         } else {
             " "
         };
-        self.push(Role::Option, format!("{name}{separator}{}", quote(value)))
+        self.push(
+            WordRole::Option,
+            format!("{name}{separator}{}", quote(value)),
+        )
     }
 
     /// Adds the option once for each value. With an `Option`, it is added if there is a value.
@@ -126,7 +129,7 @@ impl ShellCommand {
     /// Adds fixed shell text among the positional arguments, such as a placeholder or `"$@"`. The
     /// text must not leave a quotation open.
     pub fn literal(self, text: &'static str) -> Self {
-        self.push(Role::Operand, text.to_string())
+        self.push(WordRole::Operand, text.to_string())
     }
 
     /// Appends fixed shell text to the last argument without a space, such as the glob `/*.db`.
@@ -140,7 +143,7 @@ impl ShellCommand {
 
     /// Adds the words of another command, such as a [`fragment`](Self::fragment).
     pub fn append(mut self, other: Self) -> Self {
-        self = self.push(Role::Operand, other.head);
+        self = self.push(WordRole::Operand, other.head);
         self.parts.extend(other.parts);
         self
     }
@@ -170,9 +173,9 @@ impl Display for ShellCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let parts = || self.parts.iter();
         let mut words = vec![self.head.as_str()];
-        if parts().any(|part| part.role == Role::AmbiguousOperand) {
+        if parts().any(|part| part.role == WordRole::AmbiguousOperand) {
             let (options, operands): (Vec<_>, Vec<_>) =
-                parts().partition(|part| part.role == Role::Option);
+                parts().partition(|part| part.role == WordRole::Option);
             words.extend(options.iter().map(|part| part.text.as_str()));
             words.push("--");
             words.extend(operands.iter().map(|part| part.text.as_str()));
@@ -272,13 +275,13 @@ mod tests {
     }
 
     #[test]
-    fn a_name_with_nul_does_not_become_the_name_without_it() {
+    fn nul_is_replaced_not_dropped() {
         let command = ShellCommand::new(PRINT).arg("admin\0");
         assert_eq!(received("sh", &command), ["admin\u{fffd}"]);
     }
 
     #[test]
-    fn a_value_that_begins_with_a_dash_is_never_an_option() {
+    fn leading_dash_is_never_an_option() {
         let command = ShellCommand::new("kubectl annotate")
             .arg("--all")
             .option("-n", "--server=x")

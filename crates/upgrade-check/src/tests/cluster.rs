@@ -1,6 +1,9 @@
 //! Provides a healthy three-node kubeadm cluster for tests to modify.
 
-use crate::{Answer, Check, Etcd, Facts, Finding, Member, Seen, Survey};
+use crate::{
+    EtcdMemberSummary, EtcdUpgradeState, ObservedObject, UpgradeCheckInput, UpgradeChecker,
+    UpgradeFinding, UpgradeReport, UpgradeSurvey,
+};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -12,21 +15,21 @@ pub(super) fn time(text: &str) -> Timestamp {
 }
 
 #[derive(Clone)]
-pub(super) struct Stored {
+pub(super) struct TestObject {
     resource: String,
     pub(super) object: Value,
 }
 
 pub(super) struct Cluster {
-    pub(super) facts: Facts,
-    pub(super) objects: Vec<Stored>,
-    pub(super) earlier: Vec<Stored>,
+    pub(super) facts: UpgradeCheckInput,
+    pub(super) objects: Vec<TestObject>,
+    pub(super) earlier: Vec<TestObject>,
     pub(super) files: BTreeMap<String, String>,
     pub(super) to: Option<&'static str>,
 }
 
-pub(super) fn members(learners: &[u64], ids: &[u64]) -> Option<Vec<Member>> {
-    let member = |id: &u64| Member {
+pub(super) fn members(learners: &[u64], ids: &[u64]) -> Option<Vec<EtcdMemberSummary>> {
+    let member = |id: &u64| EtcdMemberSummary {
         id: *id,
         name: format!("node-{id}"),
         is_learner: learners.contains(id),
@@ -35,13 +38,13 @@ pub(super) fn members(learners: &[u64], ids: &[u64]) -> Option<Vec<Member>> {
 }
 
 impl Cluster {
-    pub(super) fn of(version: &str, etcd: &str) -> Self {
+    pub(super) fn new(version: &str, etcd: &str) -> Self {
         let mut cluster = Cluster {
-            facts: Facts {
+            facts: UpgradeCheckInput {
                 node: "node-1".into(),
                 now: time(NOW),
                 at: time(NOW),
-                etcd: Etcd {
+                etcd: EtcdUpgradeState {
                     version: Some(etcd.into()),
                     listed: members(&[], &[1, 2, 3]),
                     stored: members(&[], &[1, 2, 3]),
@@ -95,7 +98,7 @@ impl Cluster {
 
     /// Adds or replaces an object.
     pub(super) fn add(&mut self, resource: &str, name: &str, object: Value) {
-        let stored = stored(resource, name, object);
+        let stored = test_object(resource, name, object);
         let path = "/metadata/name";
         let space = "/metadata/namespace";
         self.objects.retain(|one| {
@@ -106,12 +109,12 @@ impl Cluster {
         self.objects.push(stored);
     }
 
-    pub(super) fn answer(&self) -> Answer {
-        let mut survey = Survey::new(self.facts.clone());
+    pub(super) fn report(&self) -> UpgradeReport {
+        let mut survey = UpgradeSurvey::new(self.facts.clone());
         for one in &self.objects {
-            one.pass(true, |seen| {
-                if Survey::wants(seen.resource, seen.namespace, seen.name) {
-                    survey.see(seen);
+            one.visit(true, |seen| {
+                if UpgradeSurvey::wants(seen.resource, seen.namespace, seen.name) {
+                    survey.observe(seen);
                 }
             });
         }
@@ -119,41 +122,41 @@ impl Cluster {
         let mut check = survey.upgrade_to(to).unwrap();
         for one in &self.objects {
             let mut is_wanted = false;
-            one.pass(false, |seen| is_wanted = check.wants(seen));
-            one.pass(is_wanted, |seen| check.see(seen));
+            one.visit(false, |seen| is_wanted = check.wants(seen));
+            one.visit(is_wanted, |seen| check.observe(seen));
         }
-        let wanted = check.earlier().map(|(resource, _)| resource);
+        let wanted = check.needed_history().map(|(resource, _)| resource);
         let earlier = self.earlier.iter();
         for one in earlier.filter(|one| wanted == Some(&*one.resource)) {
-            one.pass(true, |seen| check.see_earlier(seen));
+            one.visit(true, |seen| check.observe_earlier(seen));
         }
         let files = self
             .files
             .iter()
-            .filter(|(path, _)| Check::wants_file(path));
+            .filter(|(path, _)| UpgradeChecker::wants_file(path));
         let files = files
             .map(|(path, text)| (path.clone(), text.clone()))
             .collect();
-        check.answer(&files)
+        check.into_report(&files)
     }
 
     /// Returns the only finding, and panics if there is not exactly one.
-    pub(super) fn finding(&self) -> Finding {
-        let findings = self.answer().findings;
+    pub(super) fn finding(&self) -> UpgradeFinding {
+        let findings = self.report().findings;
         match findings.as_slice() {
             [finding] => finding.clone(),
             _ => panic!("expected one finding: {findings:#?}"),
         }
     }
 
-    pub(super) fn is_well(&self) {
-        let findings = self.answer().findings;
+    pub(super) fn assert_no_findings(&self) {
+        let findings = self.report().findings;
         assert!(findings.is_empty(), "{findings:#?}");
     }
 }
 
 /// `name` may have the form `namespace/name`.
-pub(super) fn stored(resource: &str, name: &str, mut object: Value) -> Stored {
+pub(super) fn test_object(resource: &str, name: &str, mut object: Value) -> TestObject {
     let (namespace, name) = match name.split_once('/') {
         Some((namespace, name)) => (Some(namespace), name),
         None => (None, name),
@@ -162,16 +165,16 @@ pub(super) fn stored(resource: &str, name: &str, mut object: Value) -> Stored {
     if let Some(namespace) = namespace {
         object["metadata"]["namespace"] = namespace.into();
     }
-    Stored {
+    TestObject {
         resource: resource.into(),
         object,
     }
 }
 
-impl Stored {
-    fn pass(&self, with_object: bool, see: impl FnOnce(&Seen<'_>)) {
+impl TestObject {
+    fn visit(&self, with_object: bool, see: impl FnOnce(&ObservedObject<'_>)) {
         let text = |path: &str| self.object.pointer(path).and_then(Value::as_str);
-        see(&Seen {
+        see(&ObservedObject {
             resource: &self.resource,
             namespace: text("/metadata/namespace"),
             name: text("/metadata/name").unwrap(),

@@ -1,34 +1,34 @@
 //! Tests the checks of etcd, flags, certificates and nodes.
 
 use super::cluster::{Cluster, members};
-use crate::{Breaks, Certainty};
+use crate::{Certainty, FailurePhase};
 use serde_json::json;
 
 #[test]
-fn a_cluster_without_faults_has_no_finding() {
+fn healthy_cluster_has_no_findings() {
     for (version, etcd) in [
         ("v1.33.13", "3.5.24"),
         ("v1.36.8", "3.6.11"),
         ("v1.34.4", "3.6.5"),
     ] {
-        let cluster = Cluster::of(version, etcd);
-        cluster.is_well();
-        let answer = cluster.answer();
+        let cluster = Cluster::new(version, etcd);
+        cluster.assert_no_findings();
+        let answer = cluster.report();
         assert!(
-            answer.is_free() && answer.not_checked.is_empty(),
+            answer.is_unblocked() && answer.not_checked.is_empty(),
             "{answer:#?}"
         );
     }
 }
 
 #[test]
-fn the_next_minor_release_is_checked_unless_a_version_is_given() {
-    let mut cluster = Cluster::of("v1.33.13", "3.5.24");
-    let answer = cluster.answer();
+fn defaults_to_next_minor_release() {
+    let mut cluster = Cluster::new("v1.33.13", "3.5.24");
+    let answer = cluster.report();
     assert_eq!((&*answer.from, &*answer.to), ("1.33.13", "1.34"));
     assert_eq!(answer.next_etcd.as_deref(), Some("3.6"));
     cluster.to = Some("1.37");
-    let answer = cluster.answer();
+    let answer = cluster.report();
     assert_eq!(
         (&*answer.to, answer.through),
         ("1.37", vec!["1.34".into(), "1.35".into(), "1.36".into()])
@@ -36,17 +36,17 @@ fn the_next_minor_release_is_checked_unless_a_version_is_given() {
 }
 
 #[test]
-fn what_a_release_removes_that_the_table_does_not_know_is_unknown_and_not_fine() {
-    let mut cluster = Cluster::of("v1.33.13", "3.5.24");
+fn unknown_release_is_reported_as_unchecked() {
+    let mut cluster = Cluster::new("v1.33.13", "3.5.24");
     cluster.to = Some("1.99");
-    let answer = cluster.answer();
-    assert!(!answer.is_free() && !answer.is_known);
+    let answer = cluster.report();
+    assert!(!answer.is_unblocked() && !answer.is_known);
     assert!(answer.not_checked[0].contains("features removed in Kubernetes 1.99"));
 }
 
 #[test]
-fn removed_members_that_etcd_3_6_would_take_back_are_named() {
-    let mut cluster = Cluster::of("v1.33.13", "3.5.24");
+fn reports_removed_members_before_etcd_3_6() {
+    let mut cluster = Cluster::new("v1.33.13", "3.5.24");
     cluster.facts.etcd.stored = members(&[], &[1, 2, 3, 0x4f]);
     let finding = cluster.finding();
     assert_eq!(finding.check, "etcd-removed-members");
@@ -61,76 +61,76 @@ fn removed_members_that_etcd_3_6_would_take_back_are_named() {
         ]
     );
     // etcd 3.6 already uses the stored list.
-    cluster = Cluster::of("v1.34.4", "3.6.5");
+    cluster = Cluster::new("v1.34.4", "3.6.5");
     cluster.facts.etcd.stored = members(&[], &[1, 2, 3, 4]);
-    cluster.is_well();
+    cluster.assert_no_findings();
 }
 
 #[test]
-fn voters_that_are_stored_as_learners_are_found_if_there_are_two() {
-    let mut cluster = Cluster::of("v1.33.13", "3.5.19");
+fn reports_multiple_voters_stored_as_learners() {
+    let mut cluster = Cluster::new("v1.33.13", "3.5.19");
     cluster.facts.etcd.stored = members(&[2], &[1, 2, 3]);
-    cluster.is_well();
+    cluster.assert_no_findings();
     cluster.facts.etcd.stored = members(&[2, 3], &[1, 2, 3]);
     let finding = cluster.finding();
     assert_eq!(finding.check, "etcd-learners");
     assert!(finding.problem.contains("node-2, node-3"), "{finding:?}");
     // Actual learners are not a problem.
     cluster.facts.etcd.listed = members(&[2, 3], &[1, 2, 3]);
-    cluster.is_well();
+    cluster.assert_no_findings();
 }
 
 #[test]
-fn the_patch_release_decides_on_rke2_which_etcd_comes() {
-    let mut cluster = Cluster::of("v1.33.9+rke2r1", "3.5.26-k3s1");
+fn rke2_patch_release_determines_etcd() {
+    let mut cluster = Cluster::new("v1.33.9+rke2r1", "3.5.26-k3s1");
     cluster.facts.etcd.stored = members(&[], &[1, 2, 3, 4]);
     cluster.to = Some("v1.33.10+rke2r1");
-    cluster.is_well();
+    cluster.assert_no_findings();
     cluster.to = Some("v1.33.11+rke2r1");
     assert_eq!(cluster.finding().check, "etcd-removed-members");
 }
 
 #[test]
-fn etcd_that_is_too_old_for_3_7_and_a_downgrade_are_found() {
-    let mut cluster = Cluster::of("v1.36.8", "3.6.8");
+fn reports_old_etcd_and_pending_downgrade() {
+    let mut cluster = Cluster::new("v1.36.8", "3.6.8");
     let finding = cluster.finding();
     assert_eq!(finding.check, "etcd-patch-release");
     assert!(!finding.blocks && finding.certainty == Certainty::Possible);
     // A single member needs no rolling upgrade.
     cluster.facts.etcd.listed = members(&[], &[1]);
     cluster.facts.etcd.stored = members(&[], &[1]);
-    cluster.is_well();
+    cluster.assert_no_findings();
     cluster.facts.etcd.downgrade = Some("3.5.0".into());
     let finding = cluster.finding();
     assert!(finding.blocks && finding.commands[0].ends_with("downgrade cancel"));
 }
 
 #[test]
-fn data_in_the_old_api_of_etcd_keeps_etcd_3_6_from_starting() {
-    let mut cluster = Cluster::of("v1.33.5", "3.5.26");
+fn v2_data_blocks_etcd_3_6() {
+    let mut cluster = Cluster::new("v1.33.5", "3.5.26");
     cluster.facts.etcd.has_v2_data = true;
     let finding = cluster.finding();
     assert_eq!((&*finding.check, finding.blocks), ("etcd-v2-data", true));
     assert!(finding.commands[0].contains("/v2/keys/"));
     // A patch upgrade stays on etcd 3.5.
     cluster.to = Some("1.33.9");
-    cluster.is_well();
+    cluster.assert_no_findings();
 }
 
 #[test]
-fn an_etcd_that_a_person_has_chosen_stays() {
-    let mut cluster = Cluster::of("v1.36.8", "3.6.11");
+fn respects_pinned_etcd_version() {
+    let mut cluster = Cluster::new("v1.36.8", "3.6.11");
     let flag = "extraArgs: [{name: experimental-initial-corrupt-check, value: 'true'}]";
     cluster.kubeadm(&format!("etcd: {{local: {{{flag}}}}}"));
     assert_eq!(cluster.finding().check, "etcd-flags");
     cluster.kubeadm(&format!("etcd: {{local: {{imageTag: 3.6.16-0, {flag}}}}}"));
-    assert_eq!(cluster.answer().next_etcd.as_deref(), Some("3.6"));
-    cluster.is_well();
+    assert_eq!(cluster.report().next_etcd.as_deref(), Some("3.6"));
+    cluster.assert_no_findings();
 }
 
 #[test]
-fn the_feature_gates_of_kube_proxy_count_too() {
-    let mut cluster = Cluster::of("v1.37.4", "3.7.3");
+fn checks_kube_proxy_feature_gates() {
+    let mut cluster = Cluster::new("v1.37.4", "3.7.3");
     let config = json!({"data": {"config.conf": "featureGates: {WinDSR: true}"}});
     cluster.add("configmaps", "kube-system/kube-proxy", config);
     let finding = cluster.finding();
@@ -138,8 +138,8 @@ fn the_feature_gates_of_kube_proxy_count_too() {
 }
 
 #[test]
-fn what_makes_kubeadm_refuse_to_begin_is_found() {
-    let mut cluster = Cluster::of("v1.37.4", "3.7.3");
+fn reports_unready_nodes_and_invalid_kubeadm_config() {
+    let mut cluster = Cluster::new("v1.37.4", "3.7.3");
     let labels = json!({"node-role.kubernetes.io/control-plane": ""});
     let status = json!({"nodeInfo": {"kubeletVersion": "v1.37.4"}, "conditions": [{"type": "Ready", "status": "Unknown", "lastTransitionTime": "2026-12-22T11:00:00Z"}]});
     cluster.add(
@@ -148,14 +148,14 @@ fn what_makes_kubeadm_refuse_to_begin_is_found() {
         json!({"metadata": {"labels": labels}, "status": status}),
     );
     assert_eq!(cluster.finding().check, "nodes-not-ready");
-    let mut cluster = Cluster::of("v1.37.4", "3.7.3");
+    let mut cluster = Cluster::new("v1.37.4", "3.7.3");
     cluster.kubeadm("apiServer: [");
     assert!(cluster.finding().problem.contains("not valid YAML"));
 }
 
 #[test]
-fn container_runtimes_that_may_be_refused_soon_are_named_and_do_not_block() {
-    let mut cluster = Cluster::of("v1.37.4", "3.7.3");
+fn old_runtimes_warn_without_blocking() {
+    let mut cluster = Cluster::new("v1.37.4", "3.7.3");
     let node = |runtime: &str| {
         let info = json!({"kubeletVersion": "v1.37.4", "containerRuntimeVersion": runtime});
         json!({"status": {"nodeInfo": info}})
@@ -168,7 +168,7 @@ fn container_runtimes_that_may_be_refused_soon_are_named_and_do_not_block() {
         "1.7",
     ] {
         cluster.add("minions", "worker-1", node(new));
-        cluster.is_well();
+        cluster.assert_no_findings();
     }
     cluster.add("minions", "worker-1", node("containerd://1.7.27"));
     let finding = cluster.finding();
@@ -181,13 +181,13 @@ fn container_runtimes_that_may_be_refused_soon_are_named_and_do_not_block() {
 }
 
 #[test]
-fn flags_and_feature_gates_that_keep_a_component_from_starting_are_found_where_they_stay() {
-    let mut cluster = Cluster::of("v1.36.8", "3.6.11");
+fn reports_removed_flags_and_feature_gates() {
+    let mut cluster = Cluster::new("v1.36.8", "3.6.11");
     cluster.kubeadm(
         "apiServer:\n  extraArgs:\n  - {name: feature-gates, value: 'SidecarContainers=true,NodeDeclaredFeatures=false,NodeSwap=true'}\n\
          etcd: {local: {extraArgs: [{name: experimental-initial-corrupt-check, value: 'true'}]}}\n",
     );
-    let findings = cluster.answer().findings;
+    let findings = cluster.report().findings;
     let [etcd, gates] = findings.as_slice() else {
         panic!("{findings:#?}");
     };
@@ -231,14 +231,14 @@ fn flags_and_feature_gates_that_keep_a_component_from_starting_are_found_where_t
     );
     // The gate still exists in 1.36.
     cluster.to = Some("1.36.9");
-    cluster.is_well();
+    cluster.assert_no_findings();
 }
 
 #[test]
-fn a_flag_that_only_one_component_loses_is_found_there() {
-    let mut cluster = Cluster::of("v1.32.13", "3.5.24");
+fn flag_removals_are_per_component() {
+    let mut cluster = Cluster::new("v1.32.13", "3.5.24");
     cluster.kubeadm("controllerManager: {extraArgs: {cloud-provider: external}}");
-    cluster.is_well();
+    cluster.assert_no_findings();
     cluster.kubeadm("apiServer: {extraArgs: {cloud-provider: external}}");
     let finding = cluster.finding();
     assert!(
@@ -255,14 +255,14 @@ fn a_flag_that_only_one_component_loses_is_found_there() {
 }
 
 #[test]
-fn an_api_server_that_shall_serve_a_version_that_has_gone_is_found_before_it_does_not_start() {
-    let mut cluster = Cluster::of("v1.36.3", "3.6.16");
+fn reports_removed_version_in_runtime_config() {
+    let mut cluster = Cluster::new("v1.36.3", "3.6.16");
     let with =
         |versions: &str| format!("apiServer: {{extraArgs: {{runtime-config: '{versions}'}}}}");
     cluster.kubeadm(&with(
         "api/all=true,scheduling.k8s.io/v1alpha3=true,batch/v1=true",
     ));
-    cluster.is_well();
+    cluster.assert_no_findings();
     cluster.kubeadm(&with("batch/v1=true,scheduling.k8s.io/v1alpha2=true"));
     let finding = cluster.finding();
     assert!(
@@ -275,8 +275,8 @@ fn an_api_server_that_shall_serve_a_version_that_has_gone_is_found_before_it_doe
 }
 
 #[test]
-fn a_flag_of_etcd_that_k3s_or_rke2_passes_on_is_only_ignored() {
-    let mut cluster = Cluster::of("v1.36.2+rke2r1", "3.6.11");
+fn removed_etcd_flag_does_not_block_rke2() {
+    let mut cluster = Cluster::new("v1.36.2+rke2r1", "3.6.11");
     cluster.files.insert(
         "etc/rancher/rke2/config.yaml".into(),
         "etcd-arg: [experimental-initial-corrupt-check=true]".into(),
@@ -289,8 +289,8 @@ fn a_flag_of_etcd_that_k3s_or_rke2_passes_on_is_only_ignored() {
 }
 
 #[test]
-fn the_files_of_rke2_and_of_the_kubelet_are_read_from_the_archive() {
-    let mut cluster = Cluster::of("v1.36.2+rke2r1", "3.6.11");
+fn reads_rke2_and_kubelet_files() {
+    let mut cluster = Cluster::new("v1.36.2+rke2r1", "3.6.11");
     cluster.files.insert(
         "etc/rancher/rke2/config.yaml.d/10.yaml".into(),
         "kubelet-arg+:\n- feature-gates=SidecarContainers=true\nkube-apiserver-arg: audit-log-maxage=3\n".into(),
@@ -300,26 +300,26 @@ fn the_files_of_rke2_and_of_the_kubelet_are_read_from_the_archive() {
         finding.commands,
         ["sudo vi /etc/rancher/rke2/config.yaml.d/10.yaml"]
     );
-    let mut cluster = Cluster::of("v1.34.4", "3.6.11");
+    let mut cluster = Cluster::new("v1.34.4", "3.6.11");
     let flags = |more: &str| {
         format!("KUBELET_KUBEADM_ARGS=\"--node-ip=10.0.0.1 --pod-infra-container-image=x{more}\"\n")
     };
     let file = "var/lib/kubelet/kubeadm-flags.env";
     cluster.files.insert(file.into(), flags(""));
-    cluster.is_well();
+    cluster.assert_no_findings();
     cluster
         .files
         .insert(file.into(), flags(" --feature-gates=PodIndexLabel=true"));
     assert!(cluster.finding().problem.contains("PodIndexLabel"));
     cluster.files.insert(file.into(), "]".into());
-    cluster.is_well();
+    cluster.assert_no_findings();
 }
 
 #[test]
-fn a_kubelet_that_the_next_api_server_does_not_take_is_found() {
-    let mut cluster = Cluster::of("v1.36.8", "3.6.11");
+fn reports_kubelet_version_skew() {
+    let mut cluster = Cluster::new("v1.36.8", "3.6.11");
     cluster.node("worker-1", "v1.34.0");
-    cluster.is_well();
+    cluster.assert_no_findings();
     cluster.node("worker-1", "v1.33.0");
     let finding = cluster.finding();
     assert!(
@@ -330,17 +330,17 @@ fn a_kubelet_that_the_next_api_server_does_not_take_is_found() {
     );
     // Virtual nodes have no kubelet.
     cluster.node("worker-1", "v1.19.10-vk-azure-aci-1.6.2");
-    cluster.is_well();
+    cluster.assert_no_findings();
     let labels = json!({"type": "virtual-kubelet"});
     let status = json!({"nodeInfo": {"kubeletVersion": "v1.15.2"}});
     let node = json!({"metadata": {"labels": labels}, "status": status});
     cluster.add("minions", "worker-1", node);
-    cluster.is_well();
+    cluster.assert_no_findings();
 }
 
 #[test]
-fn nodes_with_old_cgroups_are_refused_by_the_next_kubelet_or_by_kubeadm() {
-    let mut cluster = Cluster::of("v1.34.4", "3.6.11");
+fn reports_cgroup_v1_nodes() {
+    let mut cluster = Cluster::new("v1.34.4", "3.6.11");
     let event = json!({"reason": "CgroupV1", "involvedObject": {"kind": "Node", "name": "node-2"}});
     cluster.add("events", "default/node-2.1", event);
     assert!(
@@ -371,15 +371,15 @@ fn nodes_with_old_cgroups_are_refused_by_the_next_kubelet_or_by_kubeadm() {
 }
 
 #[test]
-fn a_worker_that_is_behind_the_control_plane_still_has_old_cgroups_before_it() {
-    let mut cluster = Cluster::of("v1.35.12", "3.6.11");
+fn reports_cgroup_v1_on_lagging_worker() {
+    let mut cluster = Cluster::new("v1.35.12", "3.6.11");
     cluster.node("worker-1", "v1.34.4");
     for node in ["node-1", "worker-1"] {
         let about = json!({"kind": "Node", "name": node});
         let event = json!({"reason": "CgroupV1", "involvedObject": about});
         cluster.add("events", &format!("default/{node}.1"), event);
     }
-    let findings = cluster.answer().findings;
+    let findings = cluster.report().findings;
     let problems: Vec<_> = findings.iter().map(|one| one.problem.as_str()).collect();
     let [of_kubeadm, of_its_file, of_kubelet] = problems[..] else {
         panic!("{findings:#?}");
@@ -397,15 +397,15 @@ fn a_worker_that_is_behind_the_control_plane_still_has_old_cgroups_before_it() {
 const CERTIFICATE: &str = include_str!("ends-2027-01-05.crt");
 
 #[test]
-fn certificates_that_end_soon_are_found_and_what_is_left_over_is_not() {
-    let mut cluster = Cluster::of("v1.36.8", "3.6.11");
+fn reports_expiring_certificates_but_not_leftovers() {
+    let mut cluster = Cluster::new("v1.36.8", "3.6.11");
     let file = "etc/kubernetes/pki/apiserver.crt";
     cluster.files.insert(
         "etc/kubernetes/pki/old/apiserver.crt".into(),
         CERTIFICATE.into(),
     );
     cluster.files.insert(file.into(), "no certificate".into());
-    cluster.is_well();
+    cluster.assert_no_findings();
     cluster.files.insert(file.into(), CERTIFICATE.into());
     let finding = cluster.finding();
     assert!(
@@ -415,15 +415,15 @@ fn certificates_that_end_soon_are_found_and_what_is_left_over_is_not() {
     cluster.facts.now = super::cluster::time("2027-01-06T00:00:00Z");
     assert!(cluster.finding().blocks);
     cluster.facts.now = super::cluster::time("2026-12-01T00:00:00Z");
-    cluster.is_well();
+    cluster.assert_no_findings();
 }
 
 #[test]
-fn a_token_that_opens_nothing_is_found() {
-    let mut cluster = Cluster::of("v1.36.2+k3s1", "3.6.11");
+fn reports_wrong_bootstrap_token() {
+    let mut cluster = Cluster::new("v1.36.2+k3s1", "3.6.11");
     cluster.facts.opens_bootstrap = Some(true);
-    cluster.is_well();
+    cluster.assert_no_findings();
     cluster.facts.opens_bootstrap = Some(false);
     let finding = cluster.finding();
-    assert!(finding.blocks && finding.breaks == Breaks::After);
+    assert!(finding.blocks && finding.breaks == FailurePhase::After);
 }

@@ -1,28 +1,28 @@
 //! Tests the checks of stored versions, deprecated API clients and legacy CRDs.
 
 use super::cluster::Cluster;
-use crate::{Breaks, merged};
+use crate::{FailurePhase, merge_reports};
 use serde_json::{Value, json};
 
-fn of_version(api_version: &str, kind: &str) -> Value {
+fn typed_object(api_version: &str, kind: &str) -> Value {
     json!({"apiVersion": api_version, "kind": kind})
 }
 
 #[test]
-fn objects_that_the_next_api_server_cannot_read_are_counted_with_the_command_that_mends_them() {
-    let mut cluster = Cluster::of("v1.35.12", "3.6.11");
+fn reports_undecodable_objects_with_rewrite_command() {
+    let mut cluster = Cluster::new("v1.35.12", "3.6.11");
     cluster.add(
         "priorityclasses",
         "new",
-        of_version("scheduling.k8s.io/v1", "PriorityClass"),
+        typed_object("scheduling.k8s.io/v1", "PriorityClass"),
     );
-    cluster.is_well();
+    cluster.assert_no_findings();
     for name in ["a", "b", "c", "d", "e"] {
-        let old = of_version("scheduling.k8s.io/v1alpha1", "PriorityClass");
+        let old = typed_object("scheduling.k8s.io/v1alpha1", "PriorityClass");
         cluster.add("priorityclasses", name, old);
     }
     let finding = cluster.finding();
-    assert!(finding.blocks && finding.breaks == Breaks::During);
+    assert!(finding.blocks && finding.breaks == FailurePhase::During);
     assert!(
         finding.problem.starts_with("5 PriorityClass objects")
             && finding.problem.contains("a, b, c and 2 more"),
@@ -35,12 +35,12 @@ fn objects_that_the_next_api_server_cannot_read_are_counted_with_the_command_tha
 }
 
 #[test]
-fn objects_that_no_api_server_can_write_in_a_newer_version_are_saved_and_deleted() {
-    let mut cluster = Cluster::of("v1.36.8", "3.6.11");
+fn unmigratable_objects_are_exported_and_deleted() {
+    let mut cluster = Cluster::new("v1.36.8", "3.6.11");
     cluster.add(
         "workloads",
         "shop/train",
-        of_version("scheduling.k8s.io/v1alpha2", "Workload"),
+        typed_object("scheduling.k8s.io/v1alpha2", "Workload"),
     );
     let finding = cluster.finding();
     assert_eq!(
@@ -52,14 +52,14 @@ fn objects_that_no_api_server_can_write_in_a_newer_version_are_saved_and_deleted
 }
 
 #[test]
-fn objects_of_a_kind_that_no_api_server_looks_for_any_more_are_no_finding() {
-    let old = of_version("resource.k8s.io/v1alpha2", "PodSchedulingContext");
-    let mut cluster = Cluster::of("v1.30.14", "3.5.24");
+fn skips_kinds_that_the_api_server_ignores() {
+    let old = typed_object("resource.k8s.io/v1alpha2", "PodSchedulingContext");
+    let mut cluster = Cluster::new("v1.30.14", "3.5.24");
     cluster.add("podschedulingcontexts", "shop/web", old.clone());
     assert!(cluster.finding().blocks);
-    let mut cluster = Cluster::of("v1.32.13", "3.5.24");
+    let mut cluster = Cluster::new("v1.32.13", "3.5.24");
     cluster.add("podschedulingcontexts", "shop/web", old);
-    cluster.is_well();
+    cluster.assert_no_findings();
 }
 
 fn crd(versions: &Value, recorded: &Value) -> Value {
@@ -81,7 +81,7 @@ const CRD: &str = "apiextensions.k8s.io/customresourcedefinitions";
 const NAME: &str = "widgets.example.com";
 
 fn with_widgets() -> Cluster {
-    let mut cluster = Cluster::of("v1.36.8", "3.6.11");
+    let mut cluster = Cluster::new("v1.36.8", "3.6.11");
     cluster.add("specs", "ops/convert", json!({}));
     let labels = json!({"kubernetes.io/service-name": "convert"});
     cluster.add(
@@ -92,22 +92,22 @@ fn with_widgets() -> Cluster {
     cluster.add(
         "example.com/widgets",
         "shop/old",
-        of_version("example.com/v1beta1", "Widget"),
+        typed_object("example.com/v1beta1", "Widget"),
     );
     cluster.add(
         "example.com/widgets",
         "shop/new",
-        of_version("example.com/v1", "Widget"),
+        typed_object("example.com/v1", "Widget"),
     );
     cluster
 }
 
 #[test]
-fn custom_resources_in_a_version_that_their_crd_has_lost_are_counted() {
+fn reports_versions_missing_from_crd() {
     let mut cluster = with_widgets();
     let both = json!([version("v1beta1", true, false), version("v1", true, true)]);
     cluster.add(CRD, NAME, crd(&both, &json!(["v1beta1", "v1"])));
-    cluster.is_well();
+    cluster.assert_no_findings();
     // The version was removed from `storedVersions`.
     cluster.add(CRD, NAME, crd(&both, &json!(["v1"])));
     let finding = cluster.finding();
@@ -140,12 +140,12 @@ fn custom_resources_in_a_version_that_their_crd_has_lost_are_counted() {
 const SAVE: &str = "kubectl lifeboat get widgets.example.com -A -o yaml > widgets.example.com.yaml";
 
 #[test]
-fn custom_resources_in_lost_versions_are_saved_before_the_api_server_writes_them_again() {
+fn exports_custom_resources_before_rewriting() {
     let mut cluster = with_widgets();
     cluster.add(
         "example.com/widgets",
         "shop/older",
-        of_version("example.com/v1alpha1", "Widget"),
+        typed_object("example.com/v1alpha1", "Widget"),
     );
     let mut crd = crd(&json!([version("v1", true, true)]), &json!(["v1"]));
     crd["spec"]["conversion"] = json!({"strategy": "None"});
@@ -166,7 +166,7 @@ fn custom_resources_in_lost_versions_are_saved_before_the_api_server_writes_them
 }
 
 #[test]
-fn a_conversion_webhook_without_a_program_is_found_if_objects_need_it() {
+fn reports_unavailable_conversion_webhook_if_needed() {
     let mut cluster = with_widgets();
     let both = json!([version("v1beta1", true, false), version("v1", true, true)]);
     cluster.add(CRD, NAME, crd(&both, &json!(["v1beta1", "v1"])));
@@ -177,7 +177,7 @@ fn a_conversion_webhook_without_a_program_is_found_if_objects_need_it() {
     cluster
         .objects
         .retain(|one| one.object["metadata"]["name"] != "old");
-    cluster.is_well();
+    cluster.assert_no_findings();
 }
 
 fn written(entries: &[(&str, &str, &str)]) -> Value {
@@ -189,9 +189,9 @@ fn written(entries: &[(&str, &str, &str)]) -> Value {
 }
 
 #[test]
-fn programs_that_still_write_a_version_that_ends_are_named() {
+fn reports_clients_of_removed_api_versions() {
     const OLD: &str = "networking.k8s.io/v1beta1";
-    let mut cluster = Cluster::of("v1.36.8", "3.6.11");
+    let mut cluster = Cluster::new("v1.36.8", "3.6.11");
     for harmless in [
         &[("helm", OLD, "2026-01-01T00:00:00Z")][..],
         &[("kube-apiserver", OLD, "2026-12-20T00:00:00Z")],
@@ -202,7 +202,7 @@ fn programs_that_still_write_a_version_that_ends_are_named() {
         &[("helm", OLD, "soon")],
     ] {
         cluster.add("servicecidrs", "more", written(harmless));
-        cluster.is_well();
+        cluster.assert_no_findings();
     }
     cluster.add(
         "servicecidrs",
@@ -225,24 +225,24 @@ fn programs_that_still_write_a_version_that_ends_are_named() {
 }
 
 #[test]
-fn the_answers_of_several_nodes_have_each_finding_once() {
-    let mut cluster = Cluster::of("v1.35.12", "3.6.11");
+fn merge_deduplicates_findings() {
+    let mut cluster = Cluster::new("v1.35.12", "3.6.11");
     cluster.add(
         "priorityclasses",
         "a",
-        of_version("scheduling.k8s.io/v1alpha1", "PriorityClass"),
+        typed_object("scheduling.k8s.io/v1alpha1", "PriorityClass"),
     );
-    let first = cluster.answer();
+    let first = cluster.report();
     cluster.facts.node = "node-2".into();
     cluster.facts.etcd.downgrade = Some("3.5.0".into());
-    let all = merged(vec![first, cluster.answer()]).unwrap();
+    let all = merge_reports(vec![first, cluster.report()]).unwrap();
     let checks: Vec<_> = all.findings.iter().map(|one| &*one.check).collect();
     assert_eq!(checks, ["etcd-downgrade", "unreadable-objects"]);
-    assert_eq!(merged(Vec::new()), None);
+    assert_eq!(merge_reports(Vec::new()), None);
 }
 
 #[test]
-fn a_crd_that_we_created_in_a_group_of_openshift_is_a_risk_only_on_openshift() {
+fn reports_legacy_crd_only_on_openshift() {
     let crds = "apiextensions.k8s.io/customresourcedefinitions";
     let name = "backups.config.openshift.io";
     let crd = |label: &str, manager: &str| {
@@ -251,15 +251,15 @@ fn a_crd_that_we_created_in_a_group_of_openshift_is_a_risk_only_on_openshift() {
             "managedFields": [{"manager": manager, "fieldsV1": {"f:spec": {}}}],
         }})
     };
-    let mut cluster = Cluster::of("v1.35.12", "3.6.11");
+    let mut cluster = Cluster::new("v1.35.12", "3.6.11");
     cluster.add(crds, name, crd("etcd-lifeboat", "etcd-lifeboat-operator"));
-    cluster.is_well();
+    cluster.assert_no_findings();
     cluster.add(crds, "clusterversions.config.openshift.io", json!({}));
     let finding = cluster.finding();
     assert_eq!((&*finding.check, &*finding.subject), ("legacy-crds", name));
     assert!(!finding.blocks);
     for (label, manager) in [("etcd-lifeboat", "cluster-version-operator"), ("a", "a")] {
         cluster.add(crds, name, crd(label, manager));
-        cluster.is_well();
+        cluster.assert_no_findings();
     }
 }

@@ -41,7 +41,7 @@ fn mangled(object: &Value) -> Vec<Value> {
 }
 
 #[test]
-fn whatever_an_object_has_the_check_answers_with_short_and_printable_commands() {
+fn malformed_objects_yield_short_printable_commands() {
     let service = json!({"namespace": "ops", "name": "x"});
     let selector = json!({"matchLabels": {"a": "b"}, "matchExpressions": [{"key": "a", "operator": "In", "values": ["b"]}]});
     let fields = json!([{"manager": "helm", "apiVersion": "networking.k8s.io/v1beta1", "time": "2026-12-20T00:00:00Z"}]);
@@ -113,19 +113,19 @@ fn whatever_an_object_has_the_check_answers_with_short_and_printable_commands() 
         _ => "default/x",
     };
     let cluster = || {
-        let mut cluster = Cluster::of("v1.35.0", "3.6.11");
+        let mut cluster = Cluster::new("v1.35.0", "3.6.11");
         cluster.to = Some("1.37");
         for (resource, object) in &objects {
             cluster.add(resource, name(resource), object.clone());
         }
         cluster
     };
-    assert_eq!(cluster().answer().findings.len(), 10);
+    assert_eq!(cluster().report().findings.len(), 10);
     for (resource, object) in &objects {
         for object in mangled(object) {
             let mut cluster = cluster();
             cluster.add(resource, name(resource), object);
-            for finding in cluster.answer().findings {
+            for finding in cluster.report().findings {
                 for command in finding.commands {
                     assert!(
                         !command.contains('\u{1b}') && command.len() < 2000,

@@ -1,6 +1,6 @@
 //! Tests the checks of webhooks, aggregated APIs, disruption budgets and volumes.
 
-use super::cluster::{Cluster, stored};
+use super::cluster::{Cluster, test_object};
 use crate::Certainty;
 use serde_json::{Value, json};
 
@@ -29,8 +29,8 @@ fn slice(is_ready: bool) -> Value {
 const CONFIGURATIONS: &str = "validatingwebhookconfigurations";
 
 #[test]
-fn a_webhook_that_keeps_the_next_api_server_from_starting_is_found_with_its_place() {
-    let mut cluster = Cluster::of("v1.36.8", "3.6.11");
+fn reports_webhook_that_blocks_api_server_startup() {
+    let mut cluster = Cluster::new("v1.36.8", "3.6.11");
     cluster.add(
         CONFIGURATIONS,
         "guard",
@@ -56,16 +56,16 @@ fn a_webhook_that_keeps_the_next_api_server_from_starting_is_found_with_its_plac
     // The webhook was ready recently, so it is only restarting.
     cluster
         .earlier
-        .push(stored("endpointslices", "ops/hook-x", slice(true)));
-    cluster.is_well();
+        .push(test_object("endpointslices", "ops/hook-x", slice(true)));
+    cluster.assert_no_findings();
     cluster.earlier.clear();
     cluster.add("endpointslices", "ops/hook-x", slice(true));
-    cluster.is_well();
+    cluster.assert_no_findings();
 }
 
 #[test]
-fn a_webhook_that_stops_kubeadm_half_way_is_found_and_one_with_conditions_may_do_so() {
-    let mut cluster = Cluster::of("v1.37.4", "3.7.3");
+fn reports_webhooks_that_block_kubeadm() {
+    let mut cluster = Cluster::new("v1.37.4", "3.7.3");
     for (rule, then) in [
         (rule("", "configmaps"), "partially upgraded"),
         (rule("batch", "jobs"), "refuse to start the upgrade"),
@@ -85,15 +85,15 @@ fn a_webhook_that_stops_kubeadm_half_way_is_found_and_one_with_conditions_may_do
 }
 
 #[test]
-fn a_deleted_claim_that_only_its_pod_holds_is_named_before_the_pod_moves() {
-    let mut cluster = Cluster::of("v1.37.4", "3.7.3");
+fn reports_terminating_claim_in_use() {
+    let mut cluster = Cluster::new("v1.37.4", "3.7.3");
     let deleted = |time: &str| json!({"metadata": {"deletionTimestamp": time, "finalizers": ["kubernetes.io/pvc-protection"]}});
     cluster.add(
         "persistentvolumeclaims",
         "shop/data",
         deleted("2026-12-22T11:58:00Z"),
     );
-    cluster.is_well();
+    cluster.assert_no_findings();
     cluster.add(
         "persistentvolumeclaims",
         "shop/data",
@@ -109,8 +109,8 @@ fn a_deleted_claim_that_only_its_pod_holds_is_named_before_the_pod_moves() {
 }
 
 #[test]
-fn a_policy_that_can_refuse_the_roles_of_a_new_api_server_is_named_if_it_denies() {
-    let mut cluster = Cluster::of("v1.37.4", "3.7.3");
+fn reports_policy_that_denies_roles() {
+    let mut cluster = Cluster::new("v1.37.4", "3.7.3");
     let rule = rule("rbac.authorization.k8s.io", "clusterroles");
     let policy =
         json!({"spec": {"failurePolicy": "Fail", "matchConstraints": {"resourceRules": [rule]}}});
@@ -118,7 +118,7 @@ fn a_policy_that_can_refuse_the_roles_of_a_new_api_server_is_named_if_it_denies(
     let binding =
         |action: &str| json!({"spec": {"policyName": "team", "validationActions": [action]}});
     cluster.add("validatingadmissionpolicybindings", "team", binding("Warn"));
-    cluster.is_well();
+    cluster.assert_no_findings();
     cluster.add("validatingadmissionpolicybindings", "team", binding("Deny"));
     let finding = cluster.finding();
     assert_eq!(
@@ -129,8 +129,8 @@ fn a_policy_that_can_refuse_the_roles_of_a_new_api_server_is_named_if_it_denies(
 }
 
 #[test]
-fn a_webhook_that_an_upgrade_does_not_need_is_no_finding() {
-    let mut cluster = Cluster::of("v1.36.8", "3.6.11");
+fn ignores_irrelevant_webhooks() {
+    let mut cluster = Cluster::new("v1.36.8", "3.6.11");
     let not_system = json!({"namespaceSelector": {"matchExpressions": [
         {"key": "kubernetes.io/metadata.name", "operator": "NotIn", "values": ["kube-system"]},
     ]}});
@@ -148,7 +148,7 @@ fn a_webhook_that_an_upgrade_does_not_need_is_no_finding() {
         ),
     ] {
         cluster.add(CONFIGURATIONS, "guard", harmless);
-        cluster.is_well();
+        cluster.assert_no_findings();
     }
     // Every namespace has the name label, even if it is stored without it.
     cluster.add("namespaces", "kube-system", json!({}));
@@ -175,8 +175,8 @@ fn a_webhook_that_an_upgrade_does_not_need_is_no_finding() {
 }
 
 #[test]
-fn an_api_that_nothing_serves_is_found_when_that_lasts() {
-    let mut cluster = Cluster::of("v1.36.8", "3.6.11");
+fn reports_persistently_unavailable_api_service() {
+    let mut cluster = Cluster::new("v1.36.8", "3.6.11");
     let api_service = |since: &str| {
         let condition =
             json!({"type": "Available", "status": "False", "lastTransitionTime": since});
@@ -188,7 +188,7 @@ fn an_api_that_nothing_serves_is_found_when_that_lasts() {
         "v1.metrics.example",
         api_service("2026-12-22T11:57:00Z"),
     );
-    cluster.is_well();
+    cluster.assert_no_findings();
     cluster.add(
         resource,
         "v1.metrics.example",
@@ -210,10 +210,10 @@ fn budget(desired: u32, allowed: u32) -> Value {
 }
 
 #[test]
-fn a_disruption_budget_that_never_lets_a_node_drain_is_found() {
-    let mut cluster = Cluster::of("v1.36.8", "3.6.11");
+fn reports_budget_that_blocks_drain() {
+    let mut cluster = Cluster::new("v1.36.8", "3.6.11");
     cluster.add(BUDGETS, "shop/web", budget(1, 1));
-    cluster.is_well();
+    cluster.assert_no_findings();
     // Such as `minAvailable: 60%`.
     for desired in [2, 3] {
         cluster.add(BUDGETS, "shop/web", budget(desired, 0));
@@ -228,7 +228,7 @@ fn a_disruption_budget_that_never_lets_a_node_drain_is_found() {
         budget
     };
     cluster.add(BUDGETS, "shop/web", since("2026-12-22T11:30:00Z"));
-    cluster.is_well();
+    cluster.assert_no_findings();
     cluster.add(BUDGETS, "shop/web", since("2026-12-22T09:00:00Z"));
     let finding = cluster.finding();
     assert!(
@@ -240,8 +240,8 @@ fn a_disruption_budget_that_never_lets_a_node_drain_is_found() {
 }
 
 #[test]
-fn a_drain_ignores_the_pods_of_daemon_sets_and_fails_for_pods_with_two_budgets() {
-    let mut cluster = Cluster::of("v1.36.8", "3.6.11");
+fn ignores_daemon_sets_and_reports_overlapping_budgets() {
+    let mut cluster = Cluster::new("v1.36.8", "3.6.11");
     let labels = json!({"app": "web"});
     let of_web = |desired, allowed| {
         let mut budget = budget(desired, allowed);
@@ -251,11 +251,11 @@ fn a_drain_ignores_the_pods_of_daemon_sets_and_fails_for_pods_with_two_budgets()
     let makes_pods = json!({"spec": {"template": {"metadata": {"labels": labels}}}});
     cluster.add("daemonsets", "shop/web", makes_pods.clone());
     cluster.add(BUDGETS, "shop/web", of_web(2, 0));
-    cluster.is_well();
-    let mut cluster = Cluster::of("v1.36.8", "3.6.11");
+    cluster.assert_no_findings();
+    let mut cluster = Cluster::new("v1.36.8", "3.6.11");
     cluster.add("deployments", "shop/web", makes_pods);
     cluster.add(BUDGETS, "shop/web", of_web(1, 1));
-    cluster.is_well();
+    cluster.assert_no_findings();
     cluster.add(BUDGETS, "shop/other", of_web(1, 1));
     let finding = cluster.finding();
     assert!(
@@ -265,8 +265,8 @@ fn a_drain_ignores_the_pods_of_daemon_sets_and_fails_for_pods_with_two_budgets()
 }
 
 #[test]
-fn a_disruption_budget_of_an_operator_is_never_changed_by_hand() {
-    let mut cluster = Cluster::of("v1.36.8", "3.6.11");
+fn never_suggests_patching_operator_budgets() {
+    let mut cluster = Cluster::new("v1.36.8", "3.6.11");
     let owner = json!({"metadata": {"ownerReferences": [{"kind": "Cluster", "name": "db", "controller": true}]}});
     let longhorn = json!({"spec": {"selector": {"matchLabels": {"longhorn.io/component": "instance-manager"}}}});
     for part in [owner, longhorn] {
@@ -285,14 +285,14 @@ fn a_disruption_budget_of_an_operator_is_never_changed_by_hand() {
 }
 
 #[test]
-fn pods_with_volumes_that_the_next_kubelet_does_not_mount_are_found() {
-    let mut cluster = Cluster::of("v1.35.12", "3.6.11");
+fn reports_removed_volume_types() {
+    let mut cluster = Cluster::new("v1.35.12", "3.6.11");
     let pod = |phase: &str| {
         let volumes = json!([{"name": "code", "gitRepo": {"repository": "https://x"}}]);
         json!({"spec": {"volumes": volumes}, "status": {"phase": phase}})
     };
     cluster.add("pods", "shop/web", pod("Succeeded"));
-    cluster.is_well();
+    cluster.assert_no_findings();
     cluster.add("pods", "shop/web", pod("Running"));
     assert!(
         cluster
@@ -301,7 +301,7 @@ fn pods_with_volumes_that_the_next_kubelet_does_not_mount_are_found() {
             .starts_with("Pod shop/web uses the gitRepo volume type.")
     );
     cluster.to = Some("1.35.13");
-    cluster.is_well();
+    cluster.assert_no_findings();
     // A lagging worker's kubelet has yet to reach the release that disables gitRepo.
     cluster.node("worker-1", "v1.32.13");
     assert!(cluster.finding().problem.contains("Kubelet 1.33 and later"));

@@ -1,16 +1,18 @@
 //! Builds databases that change every minute, and feeds them to a change log.
 #![allow(dead_code)]
 
-use change_log::State;
-use disk::progress::Silent;
+use change_log::LoggedKeyState;
+use disk::progress::NoopMonitor;
 use jiff::Timestamp;
-use repository::change_log::{ChangeLog, ChangeLogError, ChangeLogEvent, Reading, Taken};
+use repository::change_log::{
+    ChangeLog, ChangeLogError, ChangeLogEvent, IngestSummary, SnapshotOrigin,
+};
 use repository::directory::Repository;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use test_support::bolt_file::{Options, write};
-use test_support::etcd_content::Store;
+use test_support::bolt_file::{BoltFileOptions, write};
+use test_support::etcd_content::MvccModel;
 
 pub(crate) const CLUSTER: u64 = 7;
 pub(crate) const MINUTE_S: i64 = 60;
@@ -20,14 +22,14 @@ pub(crate) const PER_MINUTE: i64 = 9;
 pub(crate) const READINGS: [i64; 9] = [5, 10, 15, 20, 58, 62, 67, 121, 125];
 
 pub(crate) fn log_in(dir: &Path) -> ChangeLog {
-    ChangeLog::of(&Repository::open(dir).unwrap())
+    ChangeLog::for_repository(&Repository::open(dir).unwrap())
 }
 
 /// Returns the log and the events that it reports.
 pub(crate) fn observed_in(dir: &Path) -> (ChangeLog, Arc<Mutex<Vec<ChangeLogEvent>>>) {
     let events = Arc::new(Mutex::new(Vec::new()));
     let all = events.clone();
-    let log = log_in(dir).reporting_to(Arc::new(move |event| all.lock().unwrap().push(event)));
+    let log = log_in(dir).with_listener(Arc::new(move |event| all.lock().unwrap().push(event)));
     (log, events)
 }
 
@@ -36,7 +38,11 @@ pub(crate) fn at(minute: i64) -> Timestamp {
 }
 
 /// Feeds the database of `minute` to the log, with almost no space reserved.
-pub(crate) fn take(log: &ChangeLog, database: &[u8], minute: i64) -> Result<Taken, ChangeLogError> {
+pub(crate) fn take(
+    log: &ChangeLog,
+    database: &[u8],
+    minute: i64,
+) -> Result<IngestSummary, ChangeLogError> {
     take_later(log, database, minute, minute, 1)
 }
 
@@ -47,13 +53,13 @@ pub(crate) fn take_later(
     minute: i64,
     now: i64,
     reserve_bytes: u64,
-) -> Result<Taken, ChangeLogError> {
-    let reading = Reading {
+) -> Result<IngestSummary, ChangeLogError> {
+    let reading = SnapshotOrigin {
         cluster_id: CLUSTER,
         at: at(minute),
     };
     let writer = loop {
-        match log.writer(Some(reserve_bytes), at(now), Arc::new(Silent)) {
+        match log.writer(Some(reserve_bytes), at(now), Arc::new(NoopMonitor)) {
             // A child that another test has forked also holds the lock until it calls exec.
             Err(ChangeLogError::Locked) => std::thread::sleep(Duration::from_millis(10)),
             writer => break writer?,
@@ -61,14 +67,14 @@ pub(crate) fn take_later(
     };
     let staged = writer.stage(&database.to_vec(), &reading)?;
     let taken = writer.publish(staged)?;
-    writer.tidy()?;
+    writer.maintain()?;
     Ok(taken)
 }
 
 /// Returns the store after `minutes`. Each minute changes some keys and deletes one. Compaction
 /// retains an hour of history.
-pub(crate) fn store(minutes: i64) -> Store {
-    let mut store = Store::default();
+pub(crate) fn store(minutes: i64) -> MvccModel {
+    let mut store = MvccModel::default();
     for minute in 0..minutes {
         for key in 0..8 {
             store.put(
@@ -85,27 +91,31 @@ pub(crate) fn store(minutes: i64) -> Store {
 }
 
 pub(crate) fn database(minutes: i64) -> Vec<u8> {
-    write(&store(minutes).database(), &Options::default())
+    write(&store(minutes).database(), &BoltFileOptions::default())
 }
 
 /// Asserts that the log is readable and, unless it has gaps, has the changes up to `minute`.
-pub(crate) fn assert_whole(log: &ChangeLog, minute: i64) {
+pub(crate) fn assert_log_intact(log: &ChangeLog, minute: i64) {
     let (history, problems) = log.history(None).unwrap();
     assert!(problems.is_empty(), "{problems:?}");
-    let reach = log.reach().unwrap().unwrap();
+    let reach = log.coverage().unwrap().unwrap();
     for of_minute in [1, minute / 2, minute - 1] {
         let key = format!("/registry/pods/{}", of_minute % 8);
         let deleted = 1 + (of_minute + 1) * PER_MINUTE;
         if reach.gaps == 0 {
             let state = history.state(key.as_bytes(), deleted).unwrap();
-            assert_eq!(state, State::Deleted { revision: deleted }, "{of_minute}");
+            assert_eq!(
+                state,
+                LoggedKeyState::Deleted { revision: deleted },
+                "{of_minute}"
+            );
         }
     }
 }
 
 /// Returns a database with 16 KiB of incompressible changes per minute.
 pub(crate) fn noisy_database(minutes: i64) -> Vec<u8> {
-    let mut store = Store::default();
+    let mut store = MvccModel::default();
     let mut state = 0x9e37_79b9_7f4a_7c15u64;
     for minute in 0..minutes {
         let mut value = Vec::new();
@@ -121,5 +131,5 @@ pub(crate) fn noisy_database(minutes: i64) -> Vec<u8> {
             &value,
         );
     }
-    write(&store.database(), &Options::default())
+    write(&store.database(), &BoltFileOptions::default())
 }

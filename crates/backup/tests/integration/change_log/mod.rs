@@ -6,22 +6,22 @@ mod requests;
 mod space;
 mod watch;
 
-use change_log::State;
-use disk::progress::Silent;
+use change_log::LoggedKeyState;
+use disk::progress::NoopMonitor;
 use fixture::{
-    MINUTE_S, PER_MINUTE, READINGS, assert_whole, at, database, log_in, noisy_database,
+    MINUTE_S, PER_MINUTE, READINGS, assert_log_intact, at, database, log_in, noisy_database,
     observed_in, take, take_later,
 };
-use repository::change_log::{ChangeLog, ChangeLogError, ChangeLogEvent, Taken};
+use repository::change_log::{ChangeLog, ChangeLogError, ChangeLogEvent, IngestSummary};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
-use test_support::bolt_file::{Options, write};
-use test_support::etcd_binaries::{VERSIONS, require, require_usual};
-use test_support::etcd_client::Change;
-use test_support::etcd_content::Store;
-use test_support::etcd_server::Server;
-use test_support::faulty_disk::{FaultyDisk, Filesystem};
+use test_support::bolt_file::{BoltFileOptions, write};
+use test_support::etcd_binaries::{VERSIONS, require, require_default};
+use test_support::etcd_client::TxnOperation;
+use test_support::etcd_content::MvccModel;
+use test_support::etcd_server::TestEtcd;
+use test_support::faulty_disk::{FaultyDisk, FaultyDiskFormat};
 
 /// Names the directory in which a child process runs all readings while a fault is injected.
 const CHILD: &str = "LIFEBOAT_TEST_CHANGE_LOG_IN";
@@ -66,7 +66,7 @@ fn a_log_that_is_killed_before_any_step_continues_without_a_gap() {
         );
         let (log, events) = observed_in(dir.path());
         let last = log
-            .reach()
+            .coverage()
             .unwrap()
             .map_or(0, |reach| reach.until.as_second());
         let continues = READINGS
@@ -76,9 +76,9 @@ fn a_log_that_is_killed_before_any_step_continues_without_a_gap() {
             let taken = take(&log, &database(minute), minute).unwrap();
             assert_eq!(taken.gap, None, "{step}");
         }
-        assert_eq!(log.reach().unwrap().unwrap().gaps, 0, "{step}");
+        assert_eq!(log.coverage().unwrap().unwrap().gaps, 0, "{step}");
         assert_eq!(*events.lock().unwrap(), [], "{step}");
-        assert_whole(&log, 125);
+        assert_log_intact(&log, 125);
         let left = dir.path().join(".changes").read_dir().unwrap().flatten();
         let left = left.filter(|entry| entry.file_name().to_string_lossy().starts_with(".new"));
         assert_eq!(left.count(), 0, "{step}");
@@ -90,7 +90,7 @@ fn a_log_that_is_killed_before_any_step_continues_without_a_gap() {
 }
 
 #[test]
-fn a_disk_that_is_full_at_any_step_fails_a_reading_and_not_the_next_one() {
+fn full_disk_fails_only_the_current_reading() {
     let mut harmless = 0;
     for step in (2..).step_by(5) {
         let dir = tempfile::tempdir().unwrap();
@@ -99,7 +99,7 @@ fn a_disk_that_is_full_at_any_step_fails_a_reading_and_not_the_next_one() {
         assert!(output.status.success(), "{step}");
         let log = log_in(dir.path());
         assert_eq!(take(&log, &database(125), 125).unwrap().gap, None, "{step}");
-        assert_whole(&log, 125);
+        assert_log_intact(&log, 125);
         // One optional file takes six steps to write, and failing to write it is not an error.
         harmless = match String::from_utf8_lossy(&output.stdout).contains("failed: ") {
             true => 0,
@@ -113,7 +113,7 @@ fn a_disk_that_is_full_at_any_step_fails_a_reading_and_not_the_next_one() {
 }
 
 #[test]
-fn a_damaged_segment_is_set_aside_and_taken_again_or_shown_as_a_gap() {
+fn corrupt_segment_is_rebuilt_or_becomes_a_gap() {
     let dir = tempfile::tempdir().unwrap();
     let (log, events) = observed_in(dir.path());
     let damaged = || std::mem::take(&mut *events.lock().unwrap()).len();
@@ -121,7 +121,7 @@ fn a_damaged_segment_is_set_aside_and_taken_again_or_shown_as_a_gap() {
         take(&log, &database(minute), minute).unwrap();
     }
     let path = |index: usize| {
-        let stored = log.stored().unwrap();
+        let stored = log.list_segments().unwrap();
         dir.path()
             .join(".changes")
             .join(stored[index].name.to_string())
@@ -133,14 +133,14 @@ fn a_damaged_segment_is_set_aside_and_taken_again_or_shown_as_a_gap() {
     cut(&path(1));
     let taken = take(&log, &database(15), 15).unwrap();
     assert_eq!((damaged(), taken.gap), (1, None));
-    assert_whole(&log, 15);
+    assert_log_intact(&log, 15);
     // etcd has compacted this segment's changes, so they cannot be read again.
     cut(&path(1));
     let taken = take(&log, &database(200), 200).unwrap();
     // The second event reports that the first corrupt segment was removed.
     assert_eq!(damaged(), 2);
     assert!(taken.gap.is_some());
-    assert_eq!(log.reach().unwrap().unwrap().gaps, 1);
+    assert_eq!(log.coverage().unwrap().unwrap().gaps, 1);
     // A corrupt key index is rebuilt.
     for name in ["places", "places.recent"] {
         let _ = std::fs::write(dir.path().join(".changes").join(name), "damaged");
@@ -149,28 +149,28 @@ fn a_damaged_segment_is_set_aside_and_taken_again_or_shown_as_a_gap() {
 }
 
 #[test]
-fn kinds_that_nobody_wants_are_left_out_and_what_the_log_has_of_them_goes() {
+fn excluded_kinds_are_skipped_and_purged() {
     let dir = tempfile::tempdir().unwrap();
     let log = log_in(dir.path());
     let database = |minutes: i64| {
-        let mut store = Store::default();
+        let mut store = MvccModel::default();
         for minute in 0..minutes {
             for key in ["/registry/pods/a", "/registry/secrets/a"] {
                 store.put(key.as_bytes(), &minute.to_le_bytes());
             }
         }
-        write(&store.database(), &Options::default())
+        write(&store.database(), &BoltFileOptions::default())
     };
     let knows = |kind: &str, minute: i64| {
         let (history, _) = log.history(None).unwrap();
         let key = format!("/registry/{kind}/a");
         let state = history.state(key.as_bytes(), 1 + 2 * minute).unwrap();
-        !matches!(state, State::Unknown)
+        !matches!(state, LoggedKeyState::Unknown)
     };
     take(&log, &database(5), 5).unwrap();
     assert!(knows("secrets", 4) && knows("pods", 4));
     let secrets = vec!["/registry/secrets/".to_string()];
-    let without = log.clone().without(Some(secrets));
+    let without = log.clone().with_excluded_prefixes(Some(secrets));
     take(&without, &database(10), 10).unwrap();
     assert!(!knows("secrets", 8) && knows("pods", 8));
     // A server that cannot reach the API server yet keeps the previous exclusions.
@@ -180,7 +180,7 @@ fn kinds_that_nobody_wants_are_left_out_and_what_the_log_has_of_them_goes() {
     let later = 3 * 24 * 60;
     take(&without, &database(later), later).unwrap();
     assert!(!knows("secrets", 4) && knows("pods", 4));
-    let with_all = log.clone().without(Some(Vec::new()));
+    let with_all = log.clone().with_excluded_prefixes(Some(Vec::new()));
     take(&with_all, &database(later + 5), later + 5).unwrap();
     assert!(knows("secrets", later + 3) && knows("pods", later + 3));
 }
@@ -188,34 +188,37 @@ fn kinds_that_nobody_wants_are_left_out_and_what_the_log_has_of_them_goes() {
 /// An earlier state can be a slow snapshot that a later reading has overtaken, or the newest
 /// backup, which is read again after a restart.
 #[test]
-fn an_earlier_state_adds_nothing_and_another_life_begins_again() {
+fn earlier_state_is_ignored_and_reset_starts_an_incarnation() {
     let dir = tempfile::tempdir().unwrap();
     let log = log_in(dir.path());
     for minute in [5, 10, 15] {
         take(&log, &database(minute), minute).unwrap();
     }
-    let before = log.stored().unwrap();
+    let before = log.list_segments().unwrap();
     // The clock of the node does not matter.
     for (minute, at) in [(3, 3), (7, 20), (12, 1), (15, 15)] {
-        assert_eq!(take(&log, &database(minute), at).unwrap(), Taken::default());
+        assert_eq!(
+            take(&log, &database(minute), at).unwrap(),
+            IngestSummary::default()
+        );
     }
-    assert_eq!(log.stored().unwrap(), before);
-    let mut emptied = Store::default();
+    assert_eq!(log.list_segments().unwrap(), before);
+    let mut emptied = MvccModel::default();
     for _ in 0..20 {
         emptied.put(b"other", b"value");
     }
-    let emptied = write(&emptied.database(), &Options::default());
+    let emptied = write(&emptied.database(), &BoltFileOptions::default());
     assert!(take(&log, &emptied, 16).unwrap().is_new_life);
-    assert_eq!(log.stored().unwrap().len(), before.len() + 1);
+    assert_eq!(log.list_segments().unwrap().len(), before.len() + 1);
 }
 
 #[test]
 fn one_process_writes() {
     let dir = tempfile::tempdir().unwrap();
     let log = log_in(dir.path());
-    let _writer = log.writer(None, at(0), Arc::new(Silent)).unwrap();
+    let _writer = log.writer(None, at(0), Arc::new(NoopMonitor)).unwrap();
     assert!(matches!(
-        log.writer(None, at(0), Arc::new(Silent)),
+        log.writer(None, at(0), Arc::new(NoopMonitor)),
         Err(ChangeLogError::Locked)
     ));
 }
@@ -236,13 +239,13 @@ fn damage(disk: &FaultyDisk, segment: &Path, from_block: usize) {
 }
 
 fn path_of(log: &ChangeLog, dir: &Path, index: usize) -> PathBuf {
-    let name = log.stored().unwrap()[index].name.to_string();
+    let name = log.list_segments().unwrap()[index].name.to_string();
     dir.join(".changes").join(name)
 }
 
 #[test]
-fn one_bad_sector_costs_one_part_of_the_log_and_the_log_goes_on() {
-    let Some(disk) = FaultyDisk::mount(Filesystem::Btrfs, 120) else {
+fn bad_sector_loses_only_one_segment() {
+    let Some(disk) = FaultyDisk::mount(FaultyDiskFormat::Btrfs, 120) else {
         return;
     };
     let (log, events) = observed_in(disk.path());
@@ -256,14 +259,14 @@ fn one_bad_sector_costs_one_part_of_the_log_and_the_log_goes_on() {
     for minute in [20, 25] {
         take(&log, &noisy_database(minute), minute).unwrap();
     }
-    assert_eq!(log.reach().unwrap().unwrap().gaps, 0);
+    assert_eq!(log.coverage().unwrap().unwrap().gaps, 0);
     // Corruption in a second segment is found when the hour's segments are merged.
     damage(&disk, &path_of(&log, disk.path(), 1), 3);
     // The first corrupt segment is removed an hour after it was found.
     for minute in [70, 75, 85] {
         take(&log, &noisy_database(minute), minute).unwrap();
     }
-    assert_eq!(log.reach().unwrap().unwrap().gaps, 1);
+    assert_eq!(log.coverage().unwrap().unwrap().gaps, 1);
     let (_, problems) = log.history(None).unwrap();
     assert!(problems.is_empty(), "{problems:?}");
     let events = events.lock().unwrap();
@@ -281,7 +284,7 @@ fn one_bad_sector_costs_one_part_of_the_log_and_the_log_goes_on() {
 }
 
 #[test]
-fn a_part_that_cannot_be_read_for_a_while_comes_back() {
+fn temporarily_unreadable_segment_is_reinstated() {
     let dir = tempfile::tempdir().unwrap();
     let (log, events) = observed_in(dir.path());
     for minute in [5, 10, 15] {
@@ -302,7 +305,7 @@ fn a_part_that_cannot_be_read_for_a_while_comes_back() {
     assert!(problems.is_empty(), "{problems:?}");
     let deleted = 1 + 13 * PER_MINUTE;
     let state = history.state(b"/registry/pods/4", deleted).unwrap();
-    assert_eq!(state, State::Deleted { revision: deleted });
+    assert_eq!(state, LoggedKeyState::Deleted { revision: deleted });
     let events = events.lock().unwrap();
     assert!(
         matches!(
@@ -317,8 +320,8 @@ fn a_part_that_cannot_be_read_for_a_while_comes_back() {
 }
 
 #[test]
-fn a_bad_sector_in_the_places_costs_nothing() {
-    let Some(disk) = FaultyDisk::mount(Filesystem::Btrfs, 250) else {
+fn bad_sector_in_the_key_index_loses_nothing() {
+    let Some(disk) = FaultyDisk::mount(FaultyDiskFormat::Btrfs, 250) else {
         return;
     };
     let log = log_in(disk.path());
@@ -336,8 +339,8 @@ fn a_bad_sector_in_the_places_costs_nothing() {
 }
 
 #[test]
-fn a_damaged_part_that_cannot_be_removed_does_not_end_the_log() {
-    let Some(disk) = FaultyDisk::mount(Filesystem::Ext4, 64) else {
+fn unremovable_corrupt_segment_does_not_stop_the_log() {
+    let Some(disk) = FaultyDisk::mount(FaultyDiskFormat::Ext4, 64) else {
         return;
     };
     let log = log_in(disk.path());
@@ -359,19 +362,22 @@ fn a_damaged_part_that_cannot_be_removed_does_not_end_the_log() {
     }
     chattr("-i");
     take(&log, &database(80), 80).unwrap();
-    assert_eq!(log.reach().unwrap().unwrap().gaps, 0);
-    assert_whole(&log, 80);
+    assert_eq!(log.coverage().unwrap().unwrap().gaps, 0);
+    assert_log_intact(&log, 80);
 }
 
 #[test]
-fn a_backup_whose_changes_are_lost_is_not_taken_for_another_cluster() {
+fn backup_within_a_gap_is_not_a_new_incarnation() {
     let dir = tempfile::tempdir().unwrap();
     let log = log_in(dir.path());
     for minute in [5, 10, 15, 20] {
         take(&log, &database(minute), minute).unwrap();
     }
     std::fs::remove_file(path_of(&log, dir.path(), 2)).unwrap();
-    assert_eq!(take(&log, &database(12), 21).unwrap(), Taken::default());
+    assert_eq!(
+        take(&log, &database(12), 21).unwrap(),
+        IngestSummary::default()
+    );
     let taken = take(&log, &database(25), 25).unwrap();
     assert_eq!((taken.gap, taken.is_new_life), (None, false));
 }
@@ -379,7 +385,7 @@ fn a_backup_whose_changes_are_lost_is_not_taken_for_another_cluster() {
 /// A backup run shortened the log to free space and then failed. After a restart, the server reads
 /// the newest backup again.
 #[test]
-fn a_backup_from_before_the_beginning_of_the_log_is_not_taken_for_another_cluster() {
+fn backup_older_than_the_log_is_not_a_new_incarnation() {
     for backup_at in [12, 15] {
         let dir = tempfile::tempdir().unwrap();
         let log = log_in(dir.path());
@@ -390,7 +396,7 @@ fn a_backup_from_before_the_beginning_of_the_log_is_not_taken_for_another_cluste
             std::fs::remove_file(path_of(&log, dir.path(), 0)).unwrap();
         }
         let again = take_later(&log, &database(backup_at), backup_at, 21, 1);
-        assert_eq!(again.unwrap(), Taken::default());
+        assert_eq!(again.unwrap(), IngestSummary::default());
         let taken = take(&log, &database(25), 25).unwrap();
         assert_eq!((taken.gap, taken.is_new_life), (None, false));
         // A member that was restored from that backup is newer than the log.
@@ -401,14 +407,14 @@ fn a_backup_from_before_the_beginning_of_the_log_is_not_taken_for_another_cluste
 /// Covers transactions, range deletions, leases and compactions.
 #[test]
 fn the_log_has_what_a_real_etcd_had_at_each_revision() {
-    if require_usual().is_none() {
+    if require_default().is_none() {
         return;
     }
     for version in VERSIONS {
         let Some(binaries) = require(version) else {
             continue;
         };
-        let server = Server::start(&binaries);
+        let server = TestEtcd::start(&binaries);
         let client = server.client();
         let dir = tempfile::tempdir().unwrap();
         let log = log_in(dir.path());
@@ -419,14 +425,14 @@ fn the_log_has_what_a_real_etcd_had_at_each_revision() {
         for round in 0..12 {
             for number in 0..15 {
                 let value = format!("{round}-{number}").into_bytes();
-                let put = |key: String, lease| Change::Put(key.into(), value.clone(), lease);
+                let put = |key: String, lease| TxnOperation::Put(key.into(), value.clone(), lease);
                 let one = put(key(number * 7 + round), 0);
                 let other = put(key(number * 7 + round + 1), lease);
                 client.transact(vec![one, other]);
             }
             if round % 3 == 2 {
                 let (from, to) = ("/registry/pods/1", "/registry/pods/15");
-                client.transact(vec![Change::DeleteRange(from.into(), to.into())]);
+                client.transact(vec![TxnOperation::DeleteRange(from.into(), to.into())]);
             }
             let (_, revision) = client.member_id_and_revision();
             let all = server.etcdctl_ok(&["get", "--prefix", "/registry/"]);
@@ -446,13 +452,15 @@ fn the_log_has_what_a_real_etcd_had_at_each_revision() {
         assert!(problems.is_empty(), "{problems:?}");
         for (revision, key, value) in expected {
             let found = match history.state(key.as_bytes(), revision).unwrap() {
-                State::Exists { stored, .. } => {
+                LoggedKeyState::Exists { stored, .. } => {
                     let stored = stored.unwrap();
                     let value = etcd_file::wire::first_field(&stored, 5).unwrap();
                     String::from_utf8(value.to_vec()).unwrap()
                 }
-                State::Deleted { .. } | State::NotCreated | State::NotChanged => String::new(),
-                State::Unknown => panic!("{key} at {revision} is unknown"),
+                LoggedKeyState::Deleted { .. }
+                | LoggedKeyState::NotCreated
+                | LoggedKeyState::NotChanged => String::new(),
+                LoggedKeyState::Unknown => panic!("{key} at {revision} is unknown"),
             };
             assert_eq!(found, value, "{key} at {revision}, etcd {version}");
         }

@@ -2,27 +2,27 @@
 //! reports it.
 
 use crate::change_log::fixture::{at, database, log_in, take};
-use disk::progress::Silent;
-use repository::change_log::{ChangeLog, Newest, Wishes};
-use repository::directory::{Repository, Seat};
+use disk::progress::NoopMonitor;
+use repository::change_log::{ChangeLog, SyncOutcome, SyncRequests};
+use repository::directory::{Repository, ServerLock};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use tempfile::TempDir;
-use test_support::faulty_disk::{FaultyDisk, Filesystem};
+use test_support::faulty_disk::{FaultyDisk, FaultyDiskFormat};
 
 /// Returns what a command learns if the server handles its request with `serve`.
-fn request(dir: &Path, serve: impl FnOnce(&ChangeLog, Wishes)) -> Newest {
+fn request(dir: &Path, serve: impl FnOnce(&ChangeLog, SyncRequests)) -> SyncOutcome {
     let (repository, log) = (Repository::open(dir).unwrap(), log_in(dir));
     take(&log, &database(5), 5).unwrap();
-    let _server = Seat::take(dir).unwrap().unwrap();
+    let _server = ServerLock::try_acquire(dir).unwrap().unwrap();
     std::thread::scope(|scope| {
-        let command = scope.spawn(|| log.read_now(&repository, Duration::from_secs(60)));
-        while log.wishes().is_empty() {
+        let command = scope.spawn(|| log.request_sync(&repository, Duration::from_secs(60)));
+        while log.pending_sync_requests().is_empty() {
             assert!(!command.is_finished());
             std::thread::sleep(Duration::from_millis(5));
         }
-        serve(&log, log.wishes());
+        serve(&log, log.pending_sync_requests());
         command.join().unwrap()
     })
 }
@@ -35,7 +35,7 @@ fn request_files(dir: &Path) -> Vec<PathBuf> {
 }
 
 fn start_writing(log: &ChangeLog) {
-    log.writer(Some(1), at(10), Arc::new(Silent)).unwrap();
+    log.writer(Some(1), at(10), Arc::new(NoopMonitor)).unwrap();
 }
 
 #[test]
@@ -48,12 +48,12 @@ fn a_request_stays_pending_when_the_clock_jumps() {
         wishes.answer(Some("etcd is down"));
         start_writing(log);
     });
-    assert_eq!(newest, Newest::Unknown("etcd is down".into()));
+    assert_eq!(newest, SyncOutcome::Unknown("etcd is down".into()));
 }
 
 #[test]
 fn a_full_disk_does_not_turn_a_problem_into_success() {
-    let Some(disk) = FaultyDisk::mount(Filesystem::Ext4, 64) else {
+    let Some(disk) = FaultyDisk::mount(FaultyDiskFormat::Ext4, 64) else {
         return;
     };
     let problem = "a problem that needs several blocks ".repeat(4000);
@@ -61,7 +61,7 @@ fn a_full_disk_does_not_turn_a_problem_into_success() {
         disk.leave_free(0);
         wishes.answer(Some(&problem));
     });
-    let Newest::Unknown(reason) = newest else {
+    let SyncOutcome::Unknown(reason) = newest else {
         panic!("{newest:?}");
     };
     assert!(reason.len() < problem.len(), "the disk was not full");
@@ -71,7 +71,7 @@ fn a_full_disk_does_not_turn_a_problem_into_success() {
 fn an_answer_that_nobody_waits_for_is_removed() {
     let dir = TempDir::new().unwrap();
     let newest = request(dir.path(), |_, wishes| wishes.answer(None));
-    assert_eq!(newest, Newest::Known);
+    assert_eq!(newest, SyncOutcome::Known);
     std::fs::write(dir.path().join(".changes/.wish-killed"), "etcd is down").unwrap();
     start_writing(&log_in(dir.path()));
     assert_eq!(request_files(dir.path()), Vec::<PathBuf>::new());

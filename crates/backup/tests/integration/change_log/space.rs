@@ -2,14 +2,14 @@
 //! space.
 
 use crate::change_log::fixture::{
-    READINGS, assert_whole, database, log_in, noisy_database, observed_in, take, take_later,
+    READINGS, assert_log_intact, database, log_in, noisy_database, observed_in, take, take_later,
 };
 use repository::change_log::{ChangeLogError, ChangeLogEvent};
-use test_support::faulty_disk::{FaultyDisk, Filesystem};
+use test_support::faulty_disk::{FaultyDisk, FaultyDiskFormat};
 
 #[test]
 fn changes_that_would_fill_the_disk_are_refused() {
-    let Some(disk) = FaultyDisk::mount(Filesystem::Ext4, 64) else {
+    let Some(disk) = FaultyDisk::mount(FaultyDiskFormat::Ext4, 64) else {
         return;
     };
     let log = log_in(disk.path());
@@ -35,8 +35,8 @@ fn a_young_log_has_no_gap_when_the_disk_is_short_of_space_for_a_while() {
     for minute in [10, 15, 20] {
         take_later(&log, &database(minute), minute, minute, ALL).unwrap();
     }
-    assert_eq!(log.reach().unwrap().unwrap().gaps, 0);
-    assert_whole(&log, 20);
+    assert_eq!(log.coverage().unwrap().unwrap().gaps, 0);
+    assert_log_intact(&log, 20);
     // A log that starts during a shortage also continues.
     let dir = tempfile::tempdir().unwrap();
     let log = log_in(dir.path());
@@ -49,7 +49,7 @@ fn a_young_log_has_no_gap_when_the_disk_is_short_of_space_for_a_while() {
 
 #[test]
 fn merges_wait_until_the_disk_has_space_and_never_fill_it() {
-    let Some(disk) = FaultyDisk::mount(Filesystem::Ext4, 300) else {
+    let Some(disk) = FaultyDisk::mount(FaultyDiskFormat::Ext4, 300) else {
         return;
     };
     let log = log_in(disk.path());
@@ -58,7 +58,7 @@ fn merges_wait_until_the_disk_has_space_and_never_fill_it() {
         take(&log, &noisy_database(minute * 4), minute).unwrap();
     }
     disk.leave_free(2);
-    let segments = || log.stored().unwrap().len();
+    let segments = || log.list_segments().unwrap().len();
     let before = segments();
     take_later(&log, &noisy_database(201), 70, 70, 90 << 20).unwrap();
     assert_eq!(segments(), before + 1);
@@ -75,7 +75,7 @@ fn restarts_in_a_shortage_cost_no_history() {
     for hour in 0..30 {
         take(&log, &database(2 * hour + 1), hour * 60).unwrap();
     }
-    let before = log.reach().unwrap().unwrap();
+    let before = log.coverage().unwrap().unwrap();
     // A day later, there is still no newer backup. Each restart reads that backup, then the member.
     let (backup_at, now) = (29 * 60, 54 * 60);
     for restart in 0..4 {
@@ -83,23 +83,23 @@ fn restarts_in_a_shortage_cost_no_history() {
         let newest = database(60 + restart);
         take_later(&log, &newest, now + restart, now + restart, ALL).unwrap();
     }
-    assert_eq!(log.reach().unwrap().unwrap().since, before.since);
+    assert_eq!(log.coverage().unwrap().unwrap().since, before.since);
     assert_eq!(*events.lock().unwrap(), []);
 }
 
 #[test]
-fn a_backup_that_is_being_made_takes_space_and_costs_no_history() {
-    let Some(disk) = FaultyDisk::mount(Filesystem::Ext4, 64) else {
+fn only_a_lasting_shortage_shortens_the_log() {
+    let Some(disk) = FaultyDisk::mount(FaultyDiskFormat::Ext4, 64) else {
         return;
     };
     let (log, events) = observed_in(disk.path());
     for minute in READINGS {
         take(&log, &noisy_database(minute), minute).unwrap();
     }
-    let before = log.reach().unwrap().unwrap();
+    let before = log.coverage().unwrap().unwrap();
     disk.leave_free(2);
     take(&log, &noisy_database(130), 130).unwrap();
-    let now = log.reach().unwrap().unwrap();
+    let now = log.coverage().unwrap().unwrap();
     assert_eq!((now.since, now.gaps), (before.since, 0));
     assert!(now.until > before.until);
     assert_eq!(*events.lock().unwrap(), []);
@@ -107,7 +107,7 @@ fn a_backup_that_is_being_made_takes_space_and_costs_no_history() {
     for day in 1..5 {
         take(&log, &noisy_database(130 + day), 130 + day * 24 * 60).unwrap();
     }
-    let now = log.reach().unwrap().unwrap();
+    let now = log.coverage().unwrap().unwrap();
     assert!(now.since > before.since && now.bytes < before.bytes / 2);
     let events = events.lock().unwrap();
     let since = now.since;

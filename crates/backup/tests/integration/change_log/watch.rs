@@ -2,27 +2,27 @@
 //! handles reconnects, bursts and a lost quorum.
 
 use crate::change_log::fixture::{log_in, observed_in};
-use backup::change_feed::follower::{Connected, Follower};
+use backup::change_feed::follower::{Follower, FollowerConnection};
 use backup::change_feed::settings::FollowSettings;
-use change_log::{Head, Kind};
-use disk::Disk;
-use disk::progress::{Monitor, SharedMonitor, Silent};
-use etcd_client::Connection;
+use change_log::{LogRecordKind, SegmentHeader};
+use disk::DiskWatchdog;
+use disk::progress::{NoopMonitor, ProgressMonitor, SharedMonitor};
+use etcd_client::ConnectionConfig;
 use etcd_file::mvcc::Revision;
 use jiff::Timestamp;
-use repository::change_log::{ChangeLog, ChangeLogError, ChangeLogEvent, Reading};
+use repository::change_log::{ChangeLog, ChangeLogError, ChangeLogEvent, SnapshotOrigin};
 use repository::directory::Repository;
 use std::ops::ControlFlow;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
-use test_support::etcd_binaries::{VERSIONS, require, require_usual};
-use test_support::etcd_client::{Change, Client};
-use test_support::etcd_server::{Options, Server};
+use test_support::etcd_binaries::{VERSIONS, require, require_default};
+use test_support::etcd_client::{BlockingEtcdClient, TxnOperation};
+use test_support::etcd_server::{TestEtcd, TestEtcdOptions};
 use tokio::runtime::Runtime;
 
 /// A log that follows a server.
-struct Watched {
+struct WatchedLog {
     dir: TempDir,
     log: ChangeLog,
     events: Arc<Mutex<Vec<ChangeLogEvent>>>,
@@ -30,11 +30,11 @@ struct Watched {
     endpoint: String,
 }
 
-impl Watched {
-    fn new(server: &Server) -> Self {
+impl WatchedLog {
+    fn new(server: &TestEtcd) -> Self {
         let dir = TempDir::new().unwrap();
         let (log, events) = observed_in(dir.path());
-        Watched {
+        WatchedLog {
             dir,
             log,
             events,
@@ -47,22 +47,22 @@ impl Watched {
         self.log.clone()
     }
 
-    async fn connect(&self) -> Connected {
+    async fn connect(&self) -> FollowerConnection {
         let settings = FollowSettings {
-            connection: Connection {
+            connection: ConnectionConfig {
                 endpoint: self.endpoint.clone(),
-                ..Connection::default()
+                ..ConnectionConfig::default()
             },
             reserve_bytes: Some(1),
             data_dir: None,
         };
-        let disk = Disk::default();
-        let connected = Connected::new(self.log(), settings, Timestamp::now, &disk);
+        let disk = DiskWatchdog::default();
+        let connected = FollowerConnection::new(self.log(), settings, Timestamp::now, &disk);
         connected.await.unwrap()
     }
 
     fn catch_up(&self) -> Follower {
-        self.catch_up_with(&(Arc::new(Silent) as SharedMonitor))
+        self.catch_up_with(&(Arc::new(NoopMonitor) as SharedMonitor))
     }
 
     fn catch_up_with(&self, monitor: &SharedMonitor) -> Follower {
@@ -89,9 +89,9 @@ impl Watched {
     }
 }
 
-type Records = Vec<(Vec<u8>, Revision, Kind, Vec<u8>)>;
+type Records = Vec<(Vec<u8>, Revision, LogRecordKind, Vec<u8>)>;
 
-fn segments(log: &ChangeLog) -> Vec<(Head, Records)> {
+fn segments(log: &ChangeLog) -> Vec<(SegmentHeader, Records)> {
     let read = |name| {
         let segment = log.segment(&name).unwrap();
         let mut records = segment.records(b"").unwrap();
@@ -102,7 +102,7 @@ fn segments(log: &ChangeLog) -> Vec<(Head, Records)> {
         }
         (segment.head().clone(), all)
     };
-    let stored = log.stored().unwrap();
+    let stored = log.list_segments().unwrap();
     stored.into_iter().map(|one| read(one.name)).collect()
 }
 
@@ -122,7 +122,7 @@ impl Workload {
         self.state % limit
     }
 
-    fn step(&mut self, client: &Client) {
+    fn step(&mut self, client: &BlockingEtcdClient) {
         let key = |number: u64| format!("/registry/pods/{:02}", number % 30).into_bytes();
         let first = self.below(30);
         match self.below(10) {
@@ -139,11 +139,11 @@ impl Workload {
             .map(|index| {
                 let key = key(first + 7 * index);
                 if index > 0 && self.below(4) == 0 {
-                    return Change::DeleteRange(key, Vec::new());
+                    return TxnOperation::DeleteRange(key, Vec::new());
                 }
                 let value = vec![self.below(256) as u8; self.below(3) as usize * 150];
                 let lease = self.below(self.leases.len() as u64) as usize;
-                Change::Put(key, value, self.leases[lease])
+                TxnOperation::Put(key, value, self.leases[lease])
             })
             .collect();
         client.transact(changes);
@@ -152,13 +152,13 @@ impl Workload {
 
 #[test]
 fn a_watch_and_snapshots_produce_identical_segments() {
-    if require_usual().is_none() {
+    if require_default().is_none() {
         return;
     }
     for (binaries, seed) in VERSIONS.into_iter().filter_map(require).zip(1..) {
-        let server = Server::start(&binaries);
+        let server = TestEtcd::start(&binaries);
         let client = server.client();
-        let watched = Watched::new(&server);
+        let watched = WatchedLog::new(&server);
         let dir = TempDir::new().unwrap();
         let expected = log_in(dir.path());
         let mut follower = watched.catch_up();
@@ -179,12 +179,12 @@ fn a_watch_and_snapshots_produce_identical_segments() {
             (0..12).for_each(|_| workload.step(&client));
             watched.flush(&mut follower);
             let snapshot = std::fs::read(server.snapshot(&format!("{round}.db"), &[])).unwrap();
-            let name = watched.log().stored().unwrap().pop().unwrap().name;
-            let reading = Reading {
+            let name = watched.log().list_segments().unwrap().pop().unwrap().name;
+            let reading = SnapshotOrigin {
                 cluster_id: name.life.cluster_id,
                 at: Timestamp::now(),
             };
-            let writer = expected.writer(Some(1), reading.at, Arc::new(Silent));
+            let writer = expected.writer(Some(1), reading.at, Arc::new(NoopMonitor));
             let writer = writer.unwrap();
             writer
                 .publish(writer.stage(&snapshot, &reading).unwrap())
@@ -223,27 +223,27 @@ fn a_watch_and_snapshots_produce_identical_segments() {
 
 #[test]
 fn a_reconnect_verifies_that_the_history_continues() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let mut server = Server::start(&binaries);
-    let watched = Watched::new(&server);
+    let mut server = TestEtcd::start(&binaries);
+    let watched = WatchedLog::new(&server);
     let mut follower = watched.catch_up();
-    let write = |server: &Server, value: &[u8], count| {
+    let write = |server: &TestEtcd, value: &[u8], count| {
         let client = server.client();
         (0..count).map(|_| client.put(b"key", value)).max().unwrap()
     };
     write(&server, b"original", 5);
     watched.flush(&mut follower);
     server.crash();
-    server.start_again(&binaries);
+    server.restart(&binaries);
     write(&server, b"original", 1);
     // The old watch has ended, even though its client can reach the member again.
     assert!(watched.runtime.block_on(follower.sync()).is_err());
     watched.flush(&mut watched.replay().unwrap());
     let before = segments(&watched.log());
     // The rebuilt cluster has the same ID, and passes through the same revisions.
-    Server::build_again(vec![&mut server]);
+    TestEtcd::rebuild_cluster(vec![&mut server]);
     for count in [3, 3, 3] {
         write(&server, b"rebuilt", count);
         let error = watched.replay().err().unwrap();
@@ -262,17 +262,17 @@ fn a_reconnect_verifies_that_the_history_continues() {
     let mut follower = watched.catch_up();
     write(&server, b"rebuilt", 1);
     watched.flush(&mut follower);
-    assert_eq!(watched.log().reach().unwrap().unwrap().gaps, 1);
+    assert_eq!(watched.log().coverage().unwrap().unwrap().gaps, 1);
 }
 
 #[test]
 fn a_burst_is_buffered_on_disk_while_the_log_is_busy() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     let client = server.client();
-    let watched = Watched::new(&server);
+    let watched = WatchedLog::new(&server);
     let mut follower = watched.catch_up();
     // Three times as much as the backlog may hold in memory, and nothing processes it meanwhile.
     let put = |number: u8| client.put(&[b'k', number % 16], &vec![number; 200 << 10]);
@@ -289,11 +289,11 @@ fn a_burst_is_buffered_on_disk_while_the_log_is_busy() {
 
 /// Changes a key twice, more than a second apart, as soon as the snapshot has begun to arrive.
 struct WritesDuringSnapshot {
-    client: Client,
+    client: BlockingEtcdClient,
     revisions: OnceLock<[i64; 2]>,
 }
 
-impl Monitor for WritesDuringSnapshot {
+impl ProgressMonitor for WritesDuringSnapshot {
     fn step(&self, _: &'static str, _: u64) {}
 
     fn advance(&self, bytes: u64) -> ControlFlow<()> {
@@ -312,12 +312,12 @@ impl Monitor for WritesDuringSnapshot {
 
 #[test]
 fn changes_that_arrive_during_a_catch_up_keep_their_exact_time() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     server.client().put(b"key", b"first");
-    let watched = Watched::new(&server);
+    let watched = WatchedLog::new(&server);
     let writes = Arc::new(WritesDuringSnapshot {
         client: server.client(),
         revisions: OnceLock::new(),
@@ -326,7 +326,8 @@ fn changes_that_arrive_during_a_catch_up_keep_their_exact_time() {
     watched.flush(&mut follower);
     let (history, _) = watched.log().history(None).unwrap();
     let revisions = writes.revisions.get().unwrap();
-    let [first, second] = revisions.map(|revision| history.time_of(revision).second().unwrap());
+    let [first, second] =
+        revisions.map(|revision| history.marks_around_revision(revision).second().unwrap());
     assert!(first < second, "{first} {second}");
 }
 
@@ -339,17 +340,17 @@ fn wait_until(mut is_done: impl FnMut() -> bool) {
 }
 
 #[test]
-fn a_lost_quorum_is_reported_and_a_failed_lease_lookup_is_not_repeated() {
-    let Some(binaries) = require_usual() else {
+fn lost_quorum_is_reported_and_lease_lookup_is_not_retried() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let members = Server::start_cluster(&binaries, &Options::default(), 3);
+    let members = TestEtcd::start_cluster(&binaries, &TestEtcdOptions::default(), 3);
     let (own, others) = members.split_first().unwrap();
-    let watched = Watched::new(own);
+    let watched = WatchedLog::new(own);
     let mut follower = watched.catch_up();
     let put_with_lease = |lease| {
         own.client().grant_lease(lease, 3600);
-        let put = Change::Put(b"key".into(), b"value".into(), lease);
+        let put = TxnOperation::Put(b"key".into(), b"value".into(), lease);
         own.client().transact([put])
     };
     let revision = put_with_lease(1);
@@ -363,7 +364,7 @@ fn a_lost_quorum_is_reported_and_a_failed_lease_lookup_is_not_repeated() {
     assert!(matches!(error, ChangeLogError::NoQuorum), "{error}");
     watched.runtime.block_on(follower.flush()).unwrap();
     let (newest, _) = segments(&watched.log()).pop().unwrap();
-    assert_eq!(newest.name().unwrap().to.complete(), revision);
+    assert_eq!(newest.name().unwrap().to.last_complete_revision(), revision);
 
     others.iter().for_each(|member| member.signal("-CONT"));
     wait_until(|| own.client().try_put(b"elected", b"").is_some());

@@ -1,59 +1,59 @@
 //! Appends elements to a bucket. Full pages can be written as they complete, so memory stays
 //! bounded even for millions of elements.
 
-use super::change::Rewrite;
+use super::change::BoltRewrite;
 use super::error::RewriteError;
-use super::pages::{Child, Leaf, MAX_ELEMENTS};
-use super::spine::{edge, leaves_before};
+use super::pages::{BranchElement, LeafElement, MAX_ELEMENTS};
+use super::spine::{leaves_before, reusable_edge};
 use crate::bolt::meta::PAGE_HEADER_BYTES;
 
 /// Appends to a top-level bucket of any size. Only the branches from the root to the last leaf are
 /// rewritten; the leaf itself is reused.
-pub struct Appending<'r, 'b, 'f> {
-    rewrite: &'r mut Rewrite<'b, 'f>,
+pub struct BucketAppender<'r, 'b, 'f> {
+    rewrite: &'r mut BoltRewrite<'b, 'f>,
     bucket: Vec<u8>,
     last: Option<Vec<u8>>,
     /// The elements of the next leaf.
-    leaf: Vec<Leaf>,
+    leaf: Vec<LeafElement>,
     leaf_bytes: usize,
     /// The unwritten children of the rightmost branches, lowest level first.
-    levels: Vec<Vec<Child>>,
+    levels: Vec<Vec<BranchElement>>,
     is_changed: bool,
 }
 
 /// Completed pages and their position in the file.
-pub struct FullPages {
+pub struct CompletedPages {
     /// The file offset in bytes.
     pub offset: u64,
     /// The concatenated pages.
     pub bytes: Vec<u8>,
 }
 
-impl<'b, 'f> Rewrite<'b, 'f> {
-    /// Starts appending to a bucket. Nothing takes effect until [`Appending::finish`].
-    pub fn appending<'r>(
+impl<'b, 'f> BoltRewrite<'b, 'f> {
+    /// Starts appending to a bucket. Nothing takes effect until [`BucketAppender::finish`].
+    pub fn start_append<'r>(
         &'r mut self,
         bucket: &[u8],
-    ) -> Result<Appending<'r, 'b, 'f>, RewriteError> {
+    ) -> Result<BucketAppender<'r, 'b, 'f>, RewriteError> {
         let (mut leaf, mut levels) = (Vec::new(), Vec::new());
         let last;
-        match self.page_of(bucket)? {
-            Some(root) => (levels, last) = edge(self.bolt, root)?,
+        match self.root_page(bucket)? {
+            Some(root) => (levels, last) = reusable_edge(self.bolt, root)?,
             None => {
                 let entries = self.read(bucket)?;
                 last = entries.last_key_value().map(|(key, _)| key.clone());
-                leaf.extend(entries.into_iter().map(|(key, value)| Leaf {
+                leaf.extend(entries.into_iter().map(|(key, value)| LeafElement {
                     key,
                     value,
                     is_bucket: false,
                 }));
             }
         }
-        Ok(Appending {
+        Ok(BucketAppender {
             rewrite: self,
             bucket: bucket.into(),
             last,
-            leaf_bytes: PAGE_HEADER_BYTES + leaf.iter().map(Leaf::bytes).sum::<usize>(),
+            leaf_bytes: PAGE_HEADER_BYTES + leaf.iter().map(LeafElement::bytes).sum::<usize>(),
             leaf,
             levels,
             is_changed: false,
@@ -62,13 +62,13 @@ impl<'b, 'f> Rewrite<'b, 'f> {
 
     /// Removes a bucket's elements from `end` onward and starts appending to the rest. Leaves are
     /// reused, but all branches are rewritten because bbolt requires two children in each.
-    pub fn truncating<'r>(
+    pub fn truncate_and_append<'r>(
         &'r mut self,
         bucket: &[u8],
         end: &[u8],
-    ) -> Result<Appending<'r, 'b, 'f>, RewriteError> {
-        let (bolt, root) = (self.bolt, self.page_of(bucket)?);
-        let mut appending = Appending {
+    ) -> Result<BucketAppender<'r, 'b, 'f>, RewriteError> {
+        let (bolt, root) = (self.bolt, self.root_page(bucket)?);
+        let mut appending = BucketAppender {
             rewrite: self,
             bucket: bucket.into(),
             last: None,
@@ -78,7 +78,7 @@ impl<'b, 'f> Rewrite<'b, 'f> {
             is_changed: true,
         };
         // The last leaf can have elements on both sides of `end`.
-        let mut cut: Option<Child> = None;
+        let mut cut: Option<BranchElement> = None;
         if let Some(root) = root {
             leaves_before(bolt, (root, 0), end, &mut |leaf| {
                 let whole = cut.replace(leaf);
@@ -92,7 +92,7 @@ impl<'b, 'f> Rewrite<'b, 'f> {
             while let Some(mut item) = cursor.next()?.filter(|item| item.key < end) {
                 let (mut value, length) = (Vec::new(), item.value.len());
                 item.value
-                    .pieces(0, length, |piece| value.extend_from_slice(piece))?;
+                    .for_each_chunk(0, length, |piece| value.extend_from_slice(piece))?;
                 appending.push(item.key, &value)?;
             }
         }
@@ -101,14 +101,14 @@ impl<'b, 'f> Rewrite<'b, 'f> {
 
     /// Appends one element to a bucket. Its key must sort after all existing keys.
     pub fn append(&mut self, bucket: &[u8], key: &[u8], value: &[u8]) -> Result<(), RewriteError> {
-        let mut appending = self.appending(bucket)?;
+        let mut appending = self.start_append(bucket)?;
         appending.push(key, value)?;
         appending.finish()?;
         Ok(())
     }
 }
 
-impl<'r, 'b, 'f> Appending<'r, 'b, 'f> {
+impl<'r, 'b, 'f> BucketAppender<'r, 'b, 'f> {
     /// Appends an element. Its key must sort after all existing keys.
     pub fn push(&mut self, key: &[u8], value: &[u8]) -> Result<(), RewriteError> {
         if self.last.as_deref().is_some_and(|last| last >= key) {
@@ -116,7 +116,7 @@ impl<'r, 'b, 'f> Appending<'r, 'b, 'f> {
                 bucket: crate::finding::printable(&self.bucket),
             });
         }
-        let leaf = Leaf {
+        let leaf = LeafElement {
             key: key.into(),
             value: value.into(),
             is_bucket: false,
@@ -139,10 +139,10 @@ impl<'r, 'b, 'f> Appending<'r, 'b, 'f> {
         self.leaf.clear();
         self.leaf_bytes = PAGE_HEADER_BYTES;
         let key = first.unwrap_or_default();
-        self.add_leaf(Child { key, page })
+        self.add_leaf(BranchElement { key, page })
     }
 
-    fn add_leaf(&mut self, mut child: Child) -> Result<(), RewriteError> {
+    fn add_leaf(&mut self, mut child: BranchElement) -> Result<(), RewriteError> {
         for level in 0.. {
             if level == self.levels.len() {
                 self.levels.push(Vec::new());
@@ -161,14 +161,14 @@ impl<'r, 'b, 'f> Appending<'r, 'b, 'f> {
 
     /// Takes the completed pages once there are enough for a write. The caller must write them
     /// before the rest of the change.
-    pub fn full_pages(&mut self) -> Option<FullPages> {
+    pub fn take_completed_pages(&mut self) -> Option<CompletedPages> {
         const ENOUGH_BYTES: usize = 1 << 20;
         let (offset, bytes) = self.rewrite.new.take(ENOUGH_BYTES)?;
-        Some(FullPages { offset, bytes })
+        Some(CompletedPages { offset, bytes })
     }
 
     /// Finishes the bucket and returns the enclosing rewrite.
-    pub fn finish(mut self) -> Result<&'r mut Rewrite<'b, 'f>, RewriteError> {
+    pub fn finish(mut self) -> Result<&'r mut BoltRewrite<'b, 'f>, RewriteError> {
         if !self.is_changed {
             return Ok(self.rewrite);
         }

@@ -1,13 +1,13 @@
 //! Reads and replaces top-level buckets.
 
-use super::error::{MAX_BYTES, RewriteError, Rewritten};
-use super::pages::{Leaf, NewPages};
+use super::error::{MAX_IN_MEMORY_BYTES, PendingWrites, RewriteError};
+use super::pages::{LeafElement, NewPages};
 use super::spine;
-use crate::bolt::Bolt;
+use crate::bolt::BoltFile;
 use std::collections::BTreeMap;
 
 /// The contents of a bucket that is small enough to hold in memory.
-pub type Entries = BTreeMap<Vec<u8>, Vec<u8>>;
+pub type BucketEntries = BTreeMap<Vec<u8>, Vec<u8>>;
 
 /// An element of the root bucket. A bucket's value is its header, plus its page if inline.
 struct RootElement {
@@ -16,21 +16,21 @@ struct RootElement {
 }
 
 /// A set of pending changes to a database.
-pub struct Rewrite<'b, 'f> {
-    pub(super) bolt: &'b Bolt<'f>,
+pub struct BoltRewrite<'b, 'f> {
+    pub(super) bolt: &'b BoltFile<'f>,
     root: BTreeMap<Vec<u8>, RootElement>,
     pub(super) new: NewPages,
 }
 
-impl<'b, 'f> Rewrite<'b, 'f> {
+impl<'b, 'f> BoltRewrite<'b, 'f> {
     /// Starts a rewrite by reading the list of buckets.
-    pub fn of(bolt: &'b Bolt<'f>) -> Result<Self, RewriteError> {
+    pub fn new(bolt: &'b BoltFile<'f>) -> Result<Self, RewriteError> {
         let mut root = BTreeMap::new();
         let mut buckets = bolt.buckets()?;
         let mut read_bytes = 0;
         while let Some(mut item) = buckets.next()? {
             read_bytes += item.key.len() as u64 + item.value.len();
-            if read_bytes > MAX_BYTES {
+            if read_bytes > MAX_IN_MEMORY_BYTES {
                 return Err(RewriteError::TooLarge {
                     what: "the bucket list".into(),
                 });
@@ -38,14 +38,14 @@ impl<'b, 'f> Rewrite<'b, 'f> {
             let mut value = Vec::new();
             let len = item.value.len();
             item.value
-                .pieces(0, len, |piece| value.extend_from_slice(piece))?;
+                .for_each_chunk(0, len, |piece| value.extend_from_slice(piece))?;
             let element = RootElement {
                 value,
                 is_bucket: item.is_bucket,
             };
             root.insert(item.key.to_vec(), element);
         }
-        Ok(Rewrite {
+        Ok(BoltRewrite {
             bolt,
             root,
             new: NewPages::after(bolt.meta()),
@@ -60,23 +60,23 @@ impl<'b, 'f> Rewrite<'b, 'f> {
 
     /// Reads a small top-level bucket from the file, ignoring pending changes. A missing bucket
     /// reads as empty.
-    pub fn read(&self, name: &[u8]) -> Result<Entries, RewriteError> {
-        let mut entries = Entries::new();
+    pub fn read(&self, name: &[u8]) -> Result<BucketEntries, RewriteError> {
+        let mut entries = BucketEntries::new();
         let Some(mut cursor) = self.bolt.cursor(name)? else {
             return Ok(entries);
         };
         let mut read_bytes = 0;
         while let Some(mut item) = cursor.next()? {
             read_bytes += item.key.len() as u64 + item.value.len();
-            if read_bytes > MAX_BYTES {
+            if read_bytes > MAX_IN_MEMORY_BYTES {
                 return Err(RewriteError::TooLarge {
-                    what: name_of(name),
+                    what: describe_bucket(name),
                 });
             }
             let mut value = Vec::new();
             let len = item.value.len();
             item.value
-                .pieces(0, len, |piece| value.extend_from_slice(piece))?;
+                .for_each_chunk(0, len, |piece| value.extend_from_slice(piece))?;
             entries.insert(item.key.to_vec(), value);
         }
         Ok(entries)
@@ -84,17 +84,17 @@ impl<'b, 'f> Rewrite<'b, 'f> {
 
     /// Returns the last key of a top-level bucket of any size.
     pub fn last_key(&self, name: &[u8]) -> Result<Option<Vec<u8>>, RewriteError> {
-        match self.page_of(name)? {
+        match self.root_page(name)? {
             Some(root) => spine::last_key(self.bolt, root),
             None => Ok(self.read(name)?.pop_last().map(|(key, _)| key)),
         }
     }
 
     /// Creates a top-level bucket or replaces its contents.
-    pub fn replace(&mut self, name: &[u8], entries: Entries) -> Result<(), RewriteError> {
+    pub fn replace(&mut self, name: &[u8], entries: BucketEntries) -> Result<(), RewriteError> {
         let leaves: Vec<_> = entries
             .into_iter()
-            .map(|(key, value)| Leaf {
+            .map(|(key, value)| LeafElement {
                 key,
                 value,
                 is_bucket: false,
@@ -107,10 +107,10 @@ impl<'b, 'f> Rewrite<'b, 'f> {
     }
 
     /// Returns the pages and metas to write.
-    pub fn finish(mut self) -> Result<Rewritten, RewriteError> {
+    pub fn finish(mut self) -> Result<PendingWrites, RewriteError> {
         let elements: Vec<_> = std::mem::take(&mut self.root)
             .into_iter()
-            .map(|(key, element)| Leaf {
+            .map(|(key, element)| LeafElement {
                 key,
                 value: element.value,
                 is_bucket: element.is_bucket,
@@ -138,7 +138,7 @@ impl<'b, 'f> Rewrite<'b, 'f> {
     }
 
     /// Returns a bucket's root page, or `None` if it is missing or inline.
-    pub(super) fn page_of(&self, name: &[u8]) -> Result<Option<u64>, RewriteError> {
+    pub(super) fn root_page(&self, name: &[u8]) -> Result<Option<u64>, RewriteError> {
         let order = self.bolt.meta().byte_order;
         let element = self.root.get(name).filter(|element| element.is_bucket);
         let page = element.and_then(|element| order.u64_at(&element.value, 0));
@@ -146,6 +146,6 @@ impl<'b, 'f> Rewrite<'b, 'f> {
     }
 }
 
-fn name_of(bucket: &[u8]) -> String {
+fn describe_bucket(bucket: &[u8]) -> String {
     format!("bucket {}", crate::finding::printable(bucket))
 }

@@ -1,11 +1,11 @@
 //! Defines the output and errors of a rewrite.
 
-use crate::Failure;
+use crate::FileAccessError;
 use crate::bolt::{CursorError, MAX_KEY_BYTES};
 
 /// The size limit for the bucket list and for replaced buckets, which are read into memory. In etcd
 /// they take a few hundred bytes.
-pub(super) const MAX_BYTES: u64 = 16 << 20;
+pub(super) const MAX_IN_MEMORY_BYTES: u64 = 16 << 20;
 
 /// An error modifying a database.
 #[derive(Debug, thiserror::Error)]
@@ -13,12 +13,12 @@ pub(super) const MAX_BYTES: u64 = 16 << 20;
 pub enum RewriteError {
     /// The file could not be read.
     #[error(transparent)]
-    Failed(#[from] Failure),
+    Failed(#[from] FileAccessError),
     /// The tree is corrupt.
     #[error(transparent)]
     Damaged(CursorError),
     /// A bucket or page is larger than etcd would ever make it.
-    #[error("not an etcd database: {what} is larger than {MAX_BYTES} bytes")]
+    #[error("not an etcd database: {what} is larger than {MAX_IN_MEMORY_BYTES} bytes")]
     TooLarge {
         /// A description of the oversized item.
         what: String,
@@ -58,7 +58,7 @@ impl From<CursorError> for RewriteError {
 
 /// The writes that apply a rewrite. Truncate the file to `old_bytes`, write and sync the pages, and
 /// only then write the metas.
-pub struct Rewritten {
+pub struct PendingWrites {
     /// The offset of the new pages, after all pages in use or already written. The file may be
     /// longer.
     pub old_bytes: u64,

@@ -13,6 +13,6 @@ mod error;
 mod pages;
 mod spine;
 
-pub use appending::{Appending, FullPages};
-pub use change::{Entries, Rewrite};
-pub use error::{RewriteError, Rewritten};
+pub use appending::{BucketAppender, CompletedPages};
+pub use change::{BoltRewrite, BucketEntries};
+pub use error::{PendingWrites, RewriteError};

@@ -1,6 +1,6 @@
 //! Encodes new leaf, branch and meta pages in the file's byte order.
 
-use super::error::{RewriteError, Rewritten};
+use super::error::{PendingWrites, RewriteError};
 use crate::bolt::meta::{META_END, PAGE_HEADER_BYTES};
 use crate::bolt::page::{ELEMENT_BYTES, FLAG_BRANCH, FLAG_LEAF, FLAG_META, LEAF_FLAG_BUCKET};
 use crate::bolt::{ByteOrder, MAX_KEY_BYTES, MAX_PAGES, Meta};
@@ -9,7 +9,7 @@ use crate::bolt::{ByteOrder, MAX_KEY_BYTES, MAX_PAGES, Meta};
 pub(super) const MAX_ELEMENTS: usize = 0xFFFE;
 
 /// An element of a new leaf.
-pub(super) struct Leaf {
+pub(super) struct LeafElement {
     pub(super) key: Vec<u8>,
     pub(super) value: Vec<u8>,
     pub(super) is_bucket: bool,
@@ -17,7 +17,7 @@ pub(super) struct Leaf {
 
 /// A branch element: a child page and its first key.
 #[derive(Clone)]
-pub(super) struct Child {
+pub(super) struct BranchElement {
     pub(super) key: Vec<u8>,
     pub(super) page: u64,
 }
@@ -57,11 +57,11 @@ impl NewPages {
     /// Builds a bucket and returns its value. Small buckets are inlined, as in bbolt.
     pub(super) fn bucket(
         &mut self,
-        elements: &[Leaf],
+        elements: &[LeafElement],
         sequence: u64,
     ) -> Result<Vec<u8>, RewriteError> {
         check_keys(elements)?;
-        let bytes = elements.iter().map(Leaf::bytes).sum::<usize>() + PAGE_HEADER_BYTES;
+        let bytes = elements.iter().map(LeafElement::bytes).sum::<usize>() + PAGE_HEADER_BYTES;
         if bytes <= self.page_size / 4 {
             let mut value = self.header(0, sequence);
             value.extend(self.leaf_bytes(0, 0, elements));
@@ -80,16 +80,16 @@ impl NewPages {
     }
 
     /// Builds a tree from sorted elements and returns its root page.
-    pub(super) fn tree(&mut self, elements: &[Leaf]) -> Result<u64, RewriteError> {
+    pub(super) fn tree(&mut self, elements: &[LeafElement]) -> Result<u64, RewriteError> {
         check_keys(elements)?;
         let mut children = Vec::new();
-        for group in groups(elements, Leaf::bytes, self.page_size, 1) {
+        for group in split_into_pages(elements, LeafElement::bytes, self.page_size, 1) {
             let page = self.leaf(group)?;
             let key = group
                 .first()
                 .map(|leaf| leaf.key.clone())
                 .unwrap_or_default();
-            children.push(Child { key, page });
+            children.push(BranchElement { key, page });
         }
         if children.is_empty() {
             self.leaf(&[])
@@ -98,9 +98,9 @@ impl NewPages {
         }
     }
 
-    pub(super) fn leaf(&mut self, elements: &[Leaf]) -> Result<u64, RewriteError> {
+    pub(super) fn leaf(&mut self, elements: &[LeafElement]) -> Result<u64, RewriteError> {
         check_keys(elements)?;
-        let bytes = elements.iter().map(Leaf::bytes).sum::<usize>() + PAGE_HEADER_BYTES;
+        let bytes = elements.iter().map(LeafElement::bytes).sum::<usize>() + PAGE_HEADER_BYTES;
         let id = self.next_page();
         let page = self.leaf_bytes(id, self.overflow(bytes), elements);
         self.add(page)?;
@@ -108,7 +108,10 @@ impl NewPages {
     }
 
     /// Adds branch levels above `children` until a single root remains, and returns it.
-    pub(super) fn branches(&mut self, mut children: Vec<Child>) -> Result<u64, RewriteError> {
+    pub(super) fn branches(
+        &mut self,
+        mut children: Vec<BranchElement>,
+    ) -> Result<u64, RewriteError> {
         while children.len() > 1 {
             children = self.branch_level(&children)?;
         }
@@ -116,15 +119,18 @@ impl NewPages {
     }
 
     /// Adds one level of branches.
-    pub(super) fn branch_level(&mut self, children: &[Child]) -> Result<Vec<Child>, RewriteError> {
+    pub(super) fn branch_level(
+        &mut self,
+        children: &[BranchElement],
+    ) -> Result<Vec<BranchElement>, RewriteError> {
         let mut level = Vec::new();
-        for group in groups(children, Child::bytes, self.page_size, 2) {
+        for group in split_into_pages(children, BranchElement::bytes, self.page_size, 2) {
             let page = self.branch(group)?;
             let key = group
                 .first()
                 .map(|child| child.key.clone())
                 .unwrap_or_default();
-            level.push(Child { key, page });
+            level.push(BranchElement { key, page });
         }
         Ok(level)
     }
@@ -132,22 +138,22 @@ impl NewPages {
     /// Moves the leading children into a new branch, if enough remain to fill another.
     pub(super) fn first_branch(
         &mut self,
-        children: &mut Vec<Child>,
-    ) -> Result<Option<Child>, RewriteError> {
-        let bytes = children.iter().map(Child::bytes).sum::<usize>();
+        children: &mut Vec<BranchElement>,
+    ) -> Result<Option<BranchElement>, RewriteError> {
+        let bytes = children.iter().map(BranchElement::bytes).sum::<usize>();
         if bytes <= 2 * self.page_size || children.len() < 4 {
             return Ok(None);
         }
-        let groups = groups(children, Child::bytes, self.page_size, 2);
+        let groups = split_into_pages(children, BranchElement::bytes, self.page_size, 2);
         let first = groups.first().copied().unwrap_or_default();
         let (len, key) = (first.len(), first.first().map(|child| child.key.clone()));
         let page = self.branch(first)?;
         children.drain(..len);
-        Ok(key.map(|key| Child { key, page }))
+        Ok(key.map(|key| BranchElement { key, page }))
     }
 
-    fn branch(&mut self, children: &[Child]) -> Result<u64, RewriteError> {
-        let bytes = children.iter().map(Child::bytes).sum::<usize>() + PAGE_HEADER_BYTES;
+    fn branch(&mut self, children: &[BranchElement]) -> Result<u64, RewriteError> {
+        let bytes = children.iter().map(BranchElement::bytes).sum::<usize>() + PAGE_HEADER_BYTES;
         let id = self.next_page();
         let mut page = Vec::new();
         self.page_header(
@@ -171,7 +177,7 @@ impl NewPages {
         Ok(id)
     }
 
-    fn leaf_bytes(&self, id: u64, overflow: u32, elements: &[Leaf]) -> Vec<u8> {
+    fn leaf_bytes(&self, id: u64, overflow: u32, elements: &[LeafElement]) -> Vec<u8> {
         let mut page = Vec::new();
         self.page_header(&mut page, id, FLAG_LEAF, elements.len(), overflow);
         let mut key_at = PAGE_HEADER_BYTES + elements.len() * ELEMENT_BYTES as usize;
@@ -222,7 +228,7 @@ impl NewPages {
 
     /// Builds both metas for the tree at `root`. Page 0 gets the newer transaction ID, which is
     /// even, as in bbolt.
-    pub(super) fn finish(self, root: u64, before: &Meta) -> Result<Rewritten, RewriteError> {
+    pub(super) fn finish(self, root: u64, before: &Meta) -> Result<PendingWrites, RewriteError> {
         let overflow = RewriteError::Overflow {
             what: "transaction ID",
             found: before.txid,
@@ -253,7 +259,7 @@ impl NewPages {
         }
         let page_size = self.page_size as u64;
         let old_bytes = self.first * page_size;
-        Ok(Rewritten {
+        Ok(PendingWrites {
             old_bytes,
             new_bytes: old_bytes + self.bytes.len() as u64,
             written_pages: self.bytes.len() as u64 / page_size + 2,
@@ -263,19 +269,19 @@ impl NewPages {
     }
 }
 
-impl Leaf {
+impl LeafElement {
     pub(super) fn bytes(&self) -> usize {
         ELEMENT_BYTES as usize + self.key.len() + self.value.len()
     }
 }
 
-impl Child {
+impl BranchElement {
     fn bytes(&self) -> usize {
         ELEMENT_BYTES as usize + self.key.len()
     }
 }
 
-fn check_keys(elements: &[Leaf]) -> Result<(), RewriteError> {
+fn check_keys(elements: &[LeafElement]) -> Result<(), RewriteError> {
     let wrong = elements
         .iter()
         .map(|leaf| leaf.key.len())
@@ -288,7 +294,7 @@ fn check_keys(elements: &[Leaf]) -> Result<(), RewriteError> {
 
 /// Splits elements into groups that each fit in a page where possible. Every group has at least
 /// `min` elements, unless it is the only one.
-fn groups<T>(
+fn split_into_pages<T>(
     elements: &[T],
     bytes_of: impl Fn(&T) -> usize,
     page_size: usize,

@@ -1,15 +1,15 @@
 //! Reads the right edge of a tree: the branches from its root to its last leaf.
 
-use super::error::{MAX_BYTES, RewriteError};
-use super::pages::Child;
-use crate::bolt::page::{Kind, Page, PageError};
-use crate::bolt::{Bolt, CursorError, MAX_DEPTH};
+use super::error::{MAX_IN_MEMORY_BYTES, RewriteError};
+use super::pages::BranchElement;
+use crate::bolt::page::{Page, PageError, PageKind};
+use crate::bolt::{BoltFile, CursorError, MAX_DEPTH};
 
 /// The children of each branch, lowest level first, and the last key.
-type Edge = (Vec<Vec<Child>>, Option<Vec<u8>>);
+type Edge = (Vec<Vec<BranchElement>>, Option<Vec<u8>>);
 
 /// Returns the children of the rightmost branches that an append reuses, and the last key.
-pub(super) fn edge(bolt: &Bolt<'_>, root: u64) -> Result<Edge, RewriteError> {
+pub(super) fn reusable_edge(bolt: &BoltFile<'_>, root: u64) -> Result<Edge, RewriteError> {
     let (mut levels, mut page) = right_edge(bolt, root)?;
     levels.reverse();
     // New keys must also sort after every branch key, or lookups would miss them.
@@ -21,7 +21,7 @@ pub(super) fn edge(bolt: &Bolt<'_>, root: u64) -> Result<Edge, RewriteError> {
         // Drop an empty last leaf.
         return Ok((levels, last));
     };
-    let leaf = Child {
+    let leaf = BranchElement {
         key: key(bolt, &mut page, 0)?,
         page: page.id,
     };
@@ -34,14 +34,14 @@ pub(super) fn edge(bolt: &Bolt<'_>, root: u64) -> Result<Edge, RewriteError> {
 
 /// Calls `on_leaf`, in order, for each leaf under `id` that starts before `end`.
 pub(super) fn leaves_before(
-    bolt: &Bolt<'_>,
+    bolt: &BoltFile<'_>,
     (id, depth): (u64, usize),
     end: &[u8],
-    on_leaf: &mut dyn FnMut(Child) -> Result<(), RewriteError>,
+    on_leaf: &mut dyn FnMut(BranchElement) -> Result<(), RewriteError>,
 ) -> Result<(), RewriteError> {
     let mut page = Page::default();
     load(bolt, &mut page, id, depth)?;
-    if page.kind == Some(Kind::Branch) {
+    if page.kind == Some(PageKind::Branch) {
         let children = children(bolt, &mut page)?;
         // The first child also covers keys that sort before its own.
         let before = children
@@ -56,13 +56,13 @@ pub(super) fn leaves_before(
         .then(|| key(bolt, &mut page, 0))
         .transpose()?
     {
-        Some(key) if *key < *end => on_leaf(Child { key, page: id }),
+        Some(key) if *key < *end => on_leaf(BranchElement { key, page: id }),
         _ => Ok(()),
     }
 }
 
 /// Returns the last key of a tree, or `None` if its last leaf is empty.
-pub(super) fn last_key(bolt: &Bolt<'_>, root: u64) -> Result<Option<Vec<u8>>, RewriteError> {
+pub(super) fn last_key(bolt: &BoltFile<'_>, root: u64) -> Result<Option<Vec<u8>>, RewriteError> {
     let (_, mut page) = right_edge(bolt, root)?;
     match page.count.checked_sub(1) {
         Some(last) => Ok(Some(key(bolt, &mut page, last)?)),
@@ -71,13 +71,16 @@ pub(super) fn last_key(bolt: &Bolt<'_>, root: u64) -> Result<Option<Vec<u8>>, Re
 }
 
 /// Returns the children of the rightmost branches from the root down, and the last leaf.
-fn right_edge(bolt: &Bolt<'_>, root: u64) -> Result<(Vec<Vec<Child>>, Page), RewriteError> {
+fn right_edge(
+    bolt: &BoltFile<'_>,
+    root: u64,
+) -> Result<(Vec<Vec<BranchElement>>, Page), RewriteError> {
     let mut branches = Vec::new();
     let mut page = Page::default();
     let mut id = root;
     loop {
         load(bolt, &mut page, id, branches.len())?;
-        if page.kind != Some(Kind::Branch) {
+        if page.kind != Some(PageKind::Branch) {
             return Ok((branches, page));
         }
         let children = children(bolt, &mut page)?;
@@ -87,7 +90,7 @@ fn right_edge(bolt: &Bolt<'_>, root: u64) -> Result<(Vec<Vec<Child>>, Page), Rew
     }
 }
 
-fn load(bolt: &Bolt<'_>, page: &mut Page, id: u64, depth: usize) -> Result<(), RewriteError> {
+fn load(bolt: &BoltFile<'_>, page: &mut Page, id: u64, depth: usize) -> Result<(), RewriteError> {
     let problem = if depth >= MAX_DEPTH {
         format!("tree is more than {MAX_DEPTH} levels deep")
     } else if !(2..bolt.meta.high_water_mark).contains(&id) {
@@ -96,17 +99,19 @@ fn load(bolt: &Bolt<'_>, page: &mut Page, id: u64, depth: usize) -> Result<(), R
             bolt.meta.high_water_mark
         )
     } else {
-        return page.load(bolt, id).map_err(|error| on(bolt, id, error));
+        return page
+            .load(bolt, id)
+            .map_err(|error| page_error(bolt, id, error));
     };
-    Err(on(bolt, id, PageError::Damaged(problem)))
+    Err(page_error(bolt, id, PageError::Damaged(problem)))
 }
 
-fn on(bolt: &Bolt<'_>, id: u64, error: PageError) -> RewriteError {
-    CursorError::on(id, bolt.offset_of(id), error).into()
+fn page_error(bolt: &BoltFile<'_>, id: u64, error: PageError) -> RewriteError {
+    CursorError::from_page_error(id, bolt.page_offset(id), error).into()
 }
 
-fn children(bolt: &Bolt<'_>, page: &mut Page) -> Result<Vec<Child>, RewriteError> {
-    if page.end - page.start > MAX_BYTES {
+fn children(bolt: &BoltFile<'_>, page: &mut Page) -> Result<Vec<BranchElement>, RewriteError> {
+    if page.end - page.start > MAX_IN_MEMORY_BYTES {
         return Err(RewriteError::TooLarge {
             what: format!("page {}", page.id),
         });
@@ -115,8 +120,8 @@ fn children(bolt: &Bolt<'_>, page: &mut Page) -> Result<Vec<Child>, RewriteError
         .map(|index| {
             let element = page
                 .element(bolt, index)
-                .map_err(|error| on(bolt, page.id, error))?;
-            Ok(Child {
+                .map_err(|error| page_error(bolt, page.id, error))?;
+            Ok(BranchElement {
                 key: key(bolt, page, index)?,
                 page: element.child,
             })
@@ -124,9 +129,9 @@ fn children(bolt: &Bolt<'_>, page: &mut Page) -> Result<Vec<Child>, RewriteError
         .collect()
 }
 
-fn key(bolt: &Bolt<'_>, page: &mut Page, index: u64) -> Result<Vec<u8>, RewriteError> {
+fn key(bolt: &BoltFile<'_>, page: &mut Page, index: u64) -> Result<Vec<u8>, RewriteError> {
     let id = page.id;
-    let damaged = |error| on(bolt, id, error);
+    let damaged = |error| page_error(bolt, id, error);
     let element = page.element(bolt, index).map_err(damaged)?;
     let (key, _) = page.key_and_value(bolt, &element).map_err(damaged)?;
     Ok(key.to_vec())

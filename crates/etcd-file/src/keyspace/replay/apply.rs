@@ -2,11 +2,11 @@
 
 use super::super::error::KeyspaceError;
 use super::super::key_state::KeyState;
-use super::halt::Halt;
-use super::request::{Compare, Operation, Put, Range, Request, Transaction, request};
-use super::store::{Changed, Store, ValuePlace};
-use crate::bolt::Rewrite;
-use crate::mvcc::start::{MAX_TTL_S, alarm};
+use super::halt::ReplayHalt;
+use super::request::{Compare, Operation, Put, Range, Request, Transaction, parse_request};
+use super::store::{ReplayStore, ReplayedKey, ValueLocation};
+use crate::bolt::BoltRewrite;
+use crate::mvcc::start::{MAX_TTL_S, parse_alarm};
 use crate::raft::WalEntry;
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +18,7 @@ const NO_SPACE: u64 = 1;
 const CORRUPT: u64 = 2;
 
 pub(super) struct Applier<'s, 'f> {
-    store: Store<'s, 'f>,
+    store: ReplayStore<'s, 'f>,
     /// Leases that the WAL granted (true) or revoked (false).
     leases: BTreeMap<i64, bool>,
     /// Active alarms, as (type, member ID).
@@ -32,12 +32,12 @@ pub(super) struct Applier<'s, 'f> {
 
 impl<'s, 'f> Applier<'s, 'f> {
     pub(super) fn new(
-        store: Store<'s, 'f>,
-        database: &Rewrite<'_, '_>,
+        store: ReplayStore<'s, 'f>,
+        database: &BoltRewrite<'_, '_>,
     ) -> Result<Self, KeyspaceError> {
         let mut alarms = BTreeSet::new();
         for key in database.read(ALARM)?.keys() {
-            if let Ok((member, alarm)) = alarm(key) {
+            if let Ok((member, alarm)) = parse_alarm(key) {
                 alarms.insert((alarm, member));
             }
         }
@@ -53,34 +53,36 @@ impl<'s, 'f> Applier<'s, 'f> {
         })
     }
 
-    pub(super) fn apply(&mut self, entry: &WalEntry<'_>) -> Result<(), Halt> {
+    pub(super) fn apply(&mut self, entry: &WalEntry<'_>) -> Result<(), ReplayHalt> {
         if !entry.is_request() || entry.data.is_empty() {
             return Ok(());
         }
         self.apply_request(entry.data).map_err(|halt| match halt {
-            Halt::Stop(reason) => Halt::Stop(format!("entry {}: {reason}", entry.index)),
-            failed @ Halt::Failed(_) => failed,
+            ReplayHalt::Stop(reason) => {
+                ReplayHalt::Stop(format!("entry {}: {reason}", entry.index))
+            }
+            failed @ ReplayHalt::Failed(_) => failed,
         })
     }
 
-    fn apply_request(&mut self, data: &[u8]) -> Result<(), Halt> {
-        let request = request(data)
-            .map_err(|problem| Halt::Stop(format!("unsupported request: {problem}")))?;
-        if self.has_auth && request.depends_on_user() {
-            return Err(Halt::Stop(
+    fn apply_request(&mut self, data: &[u8]) -> Result<(), ReplayHalt> {
+        let request = parse_request(data)
+            .map_err(|problem| ReplayHalt::Stop(format!("unsupported request: {problem}")))?;
+        if self.has_auth && request.needs_authorization() {
+            return Err(ReplayHalt::Stop(
                 "cannot determine whether the request was authorized, because etcd \
                  authentication is enabled"
                     .into(),
             ));
         }
-        if self.alarms_differ && request.depends_on_user() {
-            return Err(Halt::Stop(
+        if self.alarms_differ && request.needs_authorization() {
+            return Err(ReplayHalt::Stop(
                 "cannot determine the outcome of a write, because etcd versions handle \
                  multiple active alarms differently"
                     .into(),
             ));
         }
-        if self.has_alarm(CORRUPT) && request.depends_on_user() {
+        if self.has_alarm(CORRUPT) && request.needs_authorization() {
             return Ok(());
         }
         match request {
@@ -111,7 +113,7 @@ impl<'s, 'f> Applier<'s, 'f> {
                 self.alarms_differ = !self.alarms.is_empty();
             }
             Request::EnableAuth => {
-                return Err(Halt::Stop(
+                return Err(ReplayHalt::Stop(
                     "cannot replay a request that enables authentication".into(),
                 ));
             }
@@ -124,7 +126,7 @@ impl<'s, 'f> Applier<'s, 'f> {
         self.store.revision()
     }
 
-    pub(super) fn finish(self) -> (BTreeMap<Vec<u8>, Option<Changed>>, i64) {
+    pub(super) fn finish(self) -> (BTreeMap<Vec<u8>, Option<ReplayedKey>>, i64) {
         self.store.finish()
     }
 
@@ -132,7 +134,7 @@ impl<'s, 'f> Applier<'s, 'f> {
         self.alarms.iter().any(|(alarm, _)| *alarm == wanted)
     }
 
-    fn has_lease(&self, id: i64) -> Result<bool, Halt> {
+    fn has_lease(&self, id: i64) -> Result<bool, ReplayHalt> {
         match self.leases.get(&id) {
             Some(granted) => Ok(*granted),
             None => Ok(self.store.has_stored_lease(id)?),
@@ -140,7 +142,7 @@ impl<'s, 'f> Applier<'s, 'f> {
     }
 
     /// Returns whether a put passes the validation that etcd performs before a transaction.
-    fn accepts(&self, put: &Put<'_>) -> Result<bool, Halt> {
+    fn accepts(&self, put: &Put<'_>) -> Result<bool, ReplayHalt> {
         let keeps = put.keeps_value || put.keeps_lease;
         if keeps && self.store.get(put.key)?.is_none() {
             return Ok(false);
@@ -148,7 +150,7 @@ impl<'s, 'f> Applier<'s, 'f> {
         Ok(put.lease == 0 || self.has_lease(put.lease)?)
     }
 
-    fn put(&mut self, put: &Put<'_>) -> Result<(), Halt> {
+    fn put(&mut self, put: &Put<'_>) -> Result<(), ReplayHalt> {
         if self.has_alarm(NO_SPACE) || !self.accepts(put)? {
             return Ok(());
         }
@@ -156,7 +158,7 @@ impl<'s, 'f> Applier<'s, 'f> {
         self.store.put(put)
     }
 
-    fn delete(&mut self, range: Range<'_>) -> Result<(), Halt> {
+    fn delete(&mut self, range: Range<'_>) -> Result<(), ReplayHalt> {
         let mut keys = BTreeSet::new();
         self.store.add_keys_in(range, &mut keys)?;
         self.store.reserve(keys.iter().map(Vec::as_slice))?;
@@ -164,14 +166,14 @@ impl<'s, 'f> Applier<'s, 'f> {
         Ok(())
     }
 
-    fn transaction(&mut self, transaction: &Transaction<'_>) -> Result<(), Halt> {
+    fn transaction(&mut self, transaction: &Transaction<'_>) -> Result<(), ReplayHalt> {
         if self.has_alarm(NO_SPACE) {
             let mut all = transaction.success.iter().chain(&transaction.failure);
             if all.any(|operation| matches!(operation, Operation::Put(_))) {
                 return Ok(());
             }
             if transaction.has_put() {
-                return Err(Halt::Stop(
+                return Err(ReplayHalt::Stop(
                     "cannot determine the outcome of a write, because etcd versions handle \
                      nested transactions differently during a NOSPACE alarm"
                         .into(),
@@ -185,13 +187,13 @@ impl<'s, 'f> Applier<'s, 'f> {
         let mut needed: BTreeSet<Vec<u8>> = BTreeSet::new();
         for operation in &chosen {
             match operation {
-                Chosen::Put(put) => {
+                SelectedOperation::Put(put) => {
                     if !self.accepts(put)? {
                         return Ok(());
                     }
                     let keeps = put.keeps_value || put.keeps_lease;
                     if keeps && deleted.iter().any(|range| range.contains(put.key)) {
-                        return Err(Halt::Stop(
+                        return Err(ReplayHalt::Stop(
                             "cannot replay a transaction that deletes a key and then reuses \
                              its value or lease"
                                 .into(),
@@ -199,7 +201,7 @@ impl<'s, 'f> Applier<'s, 'f> {
                     }
                     needed.insert(put.key.into());
                 }
-                Chosen::Delete(range) => {
+                SelectedOperation::Delete(range) => {
                     self.store.add_keys_in(*range, &mut needed)?;
                     deleted.push(*range);
                 }
@@ -208,8 +210,8 @@ impl<'s, 'f> Applier<'s, 'f> {
         self.store.reserve(needed.iter().map(Vec::as_slice))?;
         for operation in chosen {
             match operation {
-                Chosen::Put(put) => self.store.put(put)?,
-                Chosen::Delete(range) => {
+                SelectedOperation::Put(put) => self.store.put(put)?,
+                SelectedOperation::Delete(range) => {
                     let mut keys = BTreeSet::new();
                     self.store.add_keys_in(range, &mut keys)?;
                     self.store.delete(keys);
@@ -223,8 +225,8 @@ impl<'s, 'f> Applier<'s, 'f> {
     fn choose<'t>(
         &self,
         transaction: &'t Transaction<'t>,
-        chosen: &mut Vec<Chosen<'t>>,
-    ) -> Result<(), Halt> {
+        chosen: &mut Vec<SelectedOperation<'t>>,
+    ) -> Result<(), ReplayHalt> {
         let mut succeeded = true;
         for compare in &transaction.compares {
             if !self.holds(compare)? {
@@ -239,8 +241,8 @@ impl<'s, 'f> Applier<'s, 'f> {
         };
         for operation in operations {
             match operation {
-                Operation::Put(put) => chosen.push(Chosen::Put(put)),
-                Operation::Delete(range) => chosen.push(Chosen::Delete(*range)),
+                Operation::Put(put) => chosen.push(SelectedOperation::Put(put)),
+                Operation::Delete(range) => chosen.push(SelectedOperation::Delete(*range)),
                 Operation::Transaction(inner) => self.choose(inner, chosen)?,
                 Operation::Nothing => {}
             }
@@ -250,14 +252,15 @@ impl<'s, 'f> Applier<'s, 'f> {
 
     /// Returns whether a comparison holds for every key in its range. An empty range is compared as
     /// a single key with zeroed fields.
-    fn holds(&self, compare: &Compare<'_>) -> Result<bool, Halt> {
+    fn holds(&self, compare: &Compare<'_>) -> Result<bool, ReplayHalt> {
         let mut holds = true;
         let mut any = false;
-        self.store.each_in(compare.range, &mut |state, place| {
-            any = true;
-            holds = self.holds_for(compare, Some((&state, place)))?;
-            Ok(holds)
-        })?;
+        self.store
+            .for_each_in_range(compare.range, &mut |state, place| {
+                any = true;
+                holds = self.holds_for(compare, Some((&state, place)))?;
+                Ok(holds)
+            })?;
         if any {
             Ok(holds)
         } else {
@@ -268,8 +271,8 @@ impl<'s, 'f> Applier<'s, 'f> {
     fn holds_for(
         &self,
         compare: &Compare<'_>,
-        key: Option<(&KeyState, ValuePlace)>,
-    ) -> Result<bool, Halt> {
+        key: Option<(&KeyState, ValueLocation)>,
+    ) -> Result<bool, ReplayHalt> {
         let number = |of: fn(&KeyState) -> i64| {
             let given = if compare.given == compare.target {
                 compare.number
@@ -300,7 +303,7 @@ impl<'s, 'f> Applier<'s, 'f> {
     }
 }
 
-enum Chosen<'t> {
+enum SelectedOperation<'t> {
     Put(&'t Put<'t>),
     Delete(Range<'t>),
 }
@@ -308,7 +311,7 @@ enum Chosen<'t> {
 impl Request<'_> {
     /// Returns whether the request needs permission when authentication is enabled. etcd rejects
     /// the same requests during a `CORRUPT` alarm.
-    fn depends_on_user(&self) -> bool {
+    fn needs_authorization(&self) -> bool {
         matches!(
             self,
             Request::Put(_)

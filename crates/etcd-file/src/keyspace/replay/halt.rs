@@ -2,15 +2,15 @@
 
 use super::super::error::KeyspaceError;
 
-pub(super) enum Halt {
+pub(super) enum ReplayHalt {
     /// The files can't be read.
     Failed(KeyspaceError),
     /// The entry's effect cannot be determined.
     Stop(String),
 }
 
-impl<E: Into<KeyspaceError>> From<E> for Halt {
+impl<E: Into<KeyspaceError>> From<E> for ReplayHalt {
     fn from(error: E) -> Self {
-        Halt::Failed(error.into())
+        ReplayHalt::Failed(error.into())
     }
 }

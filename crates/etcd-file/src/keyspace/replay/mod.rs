@@ -16,17 +16,17 @@ mod store;
 
 use super::error::KeyspaceError;
 use super::sorted::SortedKeys;
-use super::sources::Fingerprints;
-use crate::bolt::{Bolt, Rewrite};
-use crate::new_cluster::facts;
-use crate::raft::{Segment, TailProblem, WalTail};
+use super::sources::ValueFingerprinter;
+use crate::bolt::{BoltFile, BoltRewrite};
+use crate::new_cluster::read_database_info;
+use crate::raft::{WalSegment, WalTail, WalTailProblem};
 use crate::{ReadAt, ScratchSource};
 use apply::Applier;
-use halt::Halt;
-use request::{Request, request};
+use halt::ReplayHalt;
+use request::{Request, parse_request};
 use std::collections::{BTreeMap, BTreeSet};
-pub(super) use store::Changed;
-use store::Store;
+use store::ReplayStore;
+pub(super) use store::ReplayedKey;
 
 /// A member applies at most about 10,000 entries before it writes its database, and accepts at most
 /// about 5,000 more.
@@ -34,8 +34,8 @@ const MAX_ENTRIES: usize = 200_000;
 
 /// The result of a WAL replay. The default has no changes.
 #[derive(Debug, Default)]
-pub struct Replayed {
-    pub(super) changed: BTreeMap<Vec<u8>, Option<Changed>>,
+pub struct ReplayOutcome {
+    pub(super) changed: BTreeMap<Vec<u8>, Option<ReplayedKey>>,
     /// Number of entries that were applied.
     pub entries: u64,
     /// The number of trailing applied entries that are not known to be committed, and so may never
@@ -44,12 +44,12 @@ pub struct Replayed {
     /// The revision after the replay.
     pub revision: i64,
     /// `None` unless the replay stopped at an entry that it could not apply.
-    pub stopped: Option<Stopped>,
+    pub stopped: Option<ReplayStop>,
 }
 
 /// Describes the entries that a replay could not apply.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Stopped {
+pub struct ReplayStop {
     /// The number of skipped entries.
     pub entries: u64,
     /// Why the first of them could not be applied.
@@ -61,14 +61,14 @@ pub struct Stopped {
 pub fn replay(
     database: &dyn ReadAt,
     base: &SortedKeys,
-    log: &[Segment<'_>],
-    fingerprints: &mut Fingerprints,
+    log: &[WalSegment<'_>],
+    fingerprints: &mut ValueFingerprinter,
     scratch: &dyn ScratchSource,
-) -> Result<Replayed, KeyspaceError> {
+) -> Result<ReplayOutcome, KeyspaceError> {
     let (replayed, problem) = replay_up_to(i64::MAX, database, base, log, fingerprints, scratch)?;
     match problem {
         // Trailing data is normal after a crash during a write.
-        None | Some(TailProblem::DataAfterEnd { .. }) => Ok(replayed),
+        None | Some(WalTailProblem::DataAfterEnd { .. }) => Ok(replayed),
         Some(problem) => Err(problem.into()),
     }
 }
@@ -79,17 +79,17 @@ pub fn replay_up_to(
     revision: i64,
     database: &dyn ReadAt,
     base: &SortedKeys,
-    log: &[Segment<'_>],
-    fingerprints: &mut Fingerprints,
+    log: &[WalSegment<'_>],
+    fingerprints: &mut ValueFingerprinter,
     scratch: &dyn ScratchSource,
-) -> Result<(Replayed, Option<TailProblem>), KeyspaceError> {
-    let bolt = &Bolt::open(database)?;
-    let rewrite = Rewrite::of(bolt)?;
-    let facts = facts(&rewrite)?;
+) -> Result<(ReplayOutcome, Option<WalTailProblem>), KeyspaceError> {
+    let bolt = &BoltFile::open(database)?;
+    let rewrite = BoltRewrite::new(bolt)?;
+    let facts = read_database_info(&rewrite)?;
     let tail = WalTail::after(log, facts.consistent_index.unwrap_or_default());
-    let mut done = Replayed {
+    let mut done = ReplayOutcome {
         revision: facts.current_revision,
-        ..Replayed::default()
+        ..ReplayOutcome::default()
     };
     if tail.is_empty() || done.revision >= revision {
         return Ok((done, tail.problem));
@@ -101,34 +101,34 @@ pub fn replay_up_to(
         });
     }
     let mut revoked_leases = BTreeSet::new();
-    tail.each(&mut |entry| {
+    tail.for_each_entry(&mut |entry| {
         if entry.is_request()
-            && let Ok(Request::RevokeLease(id)) = request(entry.data)
+            && let Ok(Request::RevokeLease(id)) = parse_request(entry.data)
         {
             revoked_leases.insert(id);
         }
     })?;
-    let mut store = Store::new(bolt, base, facts.current_revision, fingerprints, scratch)?;
+    let mut store = ReplayStore::new(bolt, base, facts.current_revision, fingerprints, scratch)?;
     store.find_keys_of_leases(&revoked_leases)?;
     let mut applier = Applier::new(store, &rewrite)?;
     let mut failure = None;
-    tail.each(&mut |entry| {
+    tail.for_each_entry(&mut |entry| {
         if done.stopped.is_some() || failure.is_some() || applier.revision() >= revision {
             return;
         }
         match applier.apply(entry) {
             Ok(()) => done.entries += 1,
-            Err(Halt::Failed(error)) => failure = Some(error),
-            Err(Halt::Stop(reason)) => {
+            Err(ReplayHalt::Failed(error)) => failure = Some(error),
+            Err(ReplayHalt::Stop(reason)) => {
                 let entries = tail.len() - done.entries;
-                done.stopped = Some(Stopped { entries, reason });
+                done.stopped = Some(ReplayStop { entries, reason });
             }
         }
     })?;
     if let Some(error) = failure {
         return Err(error);
     }
-    done.maybe_uncommitted = tail.uncommitted_of(done.entries);
+    done.maybe_uncommitted = tail.uncommitted_count(done.entries);
     (done.changed, done.revision) = applier.finish();
     Ok((done, tail.problem))
 }

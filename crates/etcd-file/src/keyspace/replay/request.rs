@@ -1,7 +1,7 @@
 //! Decodes the WAL requests that affect keys (etcd-io/etcd:
 //! `api/etcdserverpb/{raft_internal,rpc}.proto`).
 
-use crate::wire::{self, Content, Field, InvalidMessage, numbers};
+use crate::wire::{self, InvalidMessage, WireFieldType, WireValue, read_varint_fields};
 
 /// The nesting limit for transactions, deeper than any real client goes.
 const MAX_DEPTH: usize = 32;
@@ -85,30 +85,30 @@ impl Compare<'_> {
 }
 
 /// The client request fields of `InternalRaftRequest`: an ID followed by messages.
-const REQUEST: &[Field] = &{
-    let mut fields = [Field::Bytes; 11];
-    fields[0] = Field::Number;
+const REQUEST: &[WireFieldType] = &{
+    let mut fields = [WireFieldType::Bytes; 11];
+    fields[0] = WireFieldType::Number;
     fields
 };
 const ENABLE_AUTH: u64 = 1000;
 /// The v2 API's `Request`, which 3.4 and 3.5 members also use to publish their names.
-const OLD_REQUEST: &[Field] = &[
-    Field::Number,
-    Field::Bytes,
-    Field::Bytes,
-    Field::Bytes,
-    Field::Number,
+const V2_REQUEST: &[WireFieldType] = &[
+    WireFieldType::Number,
+    WireFieldType::Bytes,
+    WireFieldType::Bytes,
+    WireFieldType::Bytes,
+    WireFieldType::Number,
 ];
 
-pub(super) fn request(data: &[u8]) -> Result<Request<'_>, InvalidMessage> {
+pub(super) fn parse_request(data: &[u8]) -> Result<Request<'_>, InvalidMessage> {
     let mut found = Vec::new();
     let read = wire::read(data, REQUEST, &mut |field, content| {
-        if let Content::Bytes(bytes) = content {
+        if let WireValue::Bytes(bytes) = content {
             found.push((field, bytes));
         }
     });
     if let Err(problem) = read {
-        return match wire::read(data, OLD_REQUEST, &mut |_, _| {}) {
+        return match wire::read(data, V2_REQUEST, &mut |_, _| {}) {
             Ok(()) => Ok(Request::Other),
             Err(_) => Err(problem),
         };
@@ -136,15 +136,15 @@ const PARSERS: [(u64, Parser); 7] = [
     (7, |_| Ok(Request::Other)),
     (8, |bytes| {
         // The time to live comes first.
-        let [ttl_s, id] = numbers(bytes)?.map(u64::cast_signed);
+        let [ttl_s, id] = read_varint_fields(bytes)?.map(u64::cast_signed);
         Ok(Request::GrantLease { id, ttl_s })
     }),
     (9, |bytes| {
-        let [id] = numbers(bytes)?;
+        let [id] = read_varint_fields(bytes)?;
         Ok(Request::RevokeLease(id.cast_signed()))
     }),
     (10, |bytes| {
-        let [action, member, alarm] = numbers(bytes)?;
+        let [action, member, alarm] = read_varint_fields(bytes)?;
         Ok(match action {
             1 => Request::RaiseAlarm { member, alarm },
             2 => Request::ClearAlarm { member, alarm },
@@ -154,24 +154,24 @@ const PARSERS: [(u64, Parser); 7] = [
 ];
 
 fn put(bytes: &[u8]) -> Result<Put<'_>, InvalidMessage> {
-    const FIELDS: &[Field] = &[
-        Field::Bytes,
-        Field::Bytes,
-        Field::Number,
-        Field::Number,
-        Field::Number,
-        Field::Number,
+    const FIELDS: &[WireFieldType] = &[
+        WireFieldType::Bytes,
+        WireFieldType::Bytes,
+        WireFieldType::Number,
+        WireFieldType::Number,
+        WireFieldType::Number,
+        WireFieldType::Number,
     ];
     let mut put = Put::default();
     wire::read(
         bytes,
         FIELDS,
         &mut |field, content| match (field, content) {
-            (1, Content::Bytes(key)) => put.key = key,
-            (2, Content::Bytes(value)) => put.value = value,
-            (3, Content::Number(lease)) => put.lease = lease.cast_signed(),
-            (5, Content::Number(keeps)) => put.keeps_value = keeps != 0,
-            (6, Content::Number(keeps)) => put.keeps_lease = keeps != 0,
+            (1, WireValue::Bytes(key)) => put.key = key,
+            (2, WireValue::Bytes(value)) => put.value = value,
+            (3, WireValue::Number(lease)) => put.lease = lease.cast_signed(),
+            (5, WireValue::Number(keeps)) => put.keeps_value = keeps != 0,
+            (6, WireValue::Number(keeps)) => put.keeps_lease = keeps != 0,
             _ => {}
         },
     )?;
@@ -182,10 +182,14 @@ fn range(bytes: &[u8]) -> Result<Range<'_>, InvalidMessage> {
     let mut range = Range::default();
     wire::read(
         bytes,
-        &[Field::Bytes, Field::Bytes, Field::Number],
+        &[
+            WireFieldType::Bytes,
+            WireFieldType::Bytes,
+            WireFieldType::Number,
+        ],
         &mut |field, content| match (field, content) {
-            (1, Content::Bytes(key)) => range.key = key,
-            (2, Content::Bytes(end)) => range.end = end,
+            (1, WireValue::Bytes(key)) => range.key = key,
+            (2, WireValue::Bytes(end)) => range.end = end,
             _ => {}
         },
     )?;
@@ -197,8 +201,8 @@ fn transaction(bytes: &[u8], depth: usize) -> Result<Transaction<'_>, InvalidMes
         return Err(InvalidMessage("transactions are nested too deeply"));
     }
     let mut parts = Vec::new();
-    wire::read(bytes, &[Field::Bytes; 3], &mut |field, content| {
-        if let Content::Bytes(part) = content {
+    wire::read(bytes, &[WireFieldType::Bytes; 3], &mut |field, content| {
+        if let WireValue::Bytes(part) = content {
             parts.push((field, part));
         }
     })?;
@@ -216,14 +220,14 @@ fn transaction(bytes: &[u8], depth: usize) -> Result<Transaction<'_>, InvalidMes
 
 fn operation(bytes: &[u8], depth: usize) -> Result<Operation<'_>, InvalidMessage> {
     let mut last = None;
-    wire::read(bytes, &[Field::Bytes; 4], &mut |field, content| {
-        if let (1..=4, Content::Bytes(part)) = (field, content) {
+    wire::read(bytes, &[WireFieldType::Bytes; 4], &mut |field, content| {
+        if let (1..=4, WireValue::Bytes(part)) = (field, content) {
             last = Some((field, part));
         }
     })?;
     match last {
         // A starting member skips reads, except in nested transactions.
-        Some((1, part)) if depth > 0 && revision_of_read(part)? != 0 => Err(InvalidMessage(
+        Some((1, part)) if depth > 0 && range_request_revision(part)? != 0 => Err(InvalidMessage(
             "a nested transaction reads an earlier revision",
         )),
         Some((2, part)) => put(part).map(Operation::Put),
@@ -233,11 +237,16 @@ fn operation(bytes: &[u8], depth: usize) -> Result<Operation<'_>, InvalidMessage
     }
 }
 
-fn revision_of_read(bytes: &[u8]) -> Result<u64, InvalidMessage> {
-    const FIELDS: &[Field] = &[Field::Bytes, Field::Bytes, Field::Number, Field::Number];
+fn range_request_revision(bytes: &[u8]) -> Result<u64, InvalidMessage> {
+    const FIELDS: &[WireFieldType] = &[
+        WireFieldType::Bytes,
+        WireFieldType::Bytes,
+        WireFieldType::Number,
+        WireFieldType::Number,
+    ];
     let mut revision = 0;
     wire::read(bytes, FIELDS, &mut |field, content| {
-        if let (4, Content::Number(number)) = (field, content) {
+        if let (4, WireValue::Number(number)) = (field, content) {
             revision = number;
         }
     })?;
@@ -246,15 +255,15 @@ fn revision_of_read(bytes: &[u8]) -> Result<u64, InvalidMessage> {
 
 fn compare(bytes: &[u8]) -> Result<Compare<'_>, InvalidMessage> {
     const RANGE_END: usize = 64;
-    static FIELDS: [Field; RANGE_END] = {
-        let mut fields = [Field::Bytes; RANGE_END];
+    static FIELDS: [WireFieldType; RANGE_END] = {
+        let mut fields = [WireFieldType::Bytes; RANGE_END];
         // The result, the target, and all values but one are numbers.
-        fields[0] = Field::Number;
-        fields[1] = Field::Number;
-        fields[3] = Field::Number;
-        fields[4] = Field::Number;
-        fields[5] = Field::Number;
-        fields[7] = Field::Number;
+        fields[0] = WireFieldType::Number;
+        fields[1] = WireFieldType::Number;
+        fields[3] = WireFieldType::Number;
+        fields[4] = WireFieldType::Number;
+        fields[5] = WireFieldType::Number;
+        fields[7] = WireFieldType::Number;
         fields
     };
     let mut compare = Compare::default();
@@ -262,10 +271,10 @@ fn compare(bytes: &[u8]) -> Result<Compare<'_>, InvalidMessage> {
         bytes,
         &FIELDS,
         &mut |field, content| match (field, content) {
-            (1, Content::Number(result)) => compare.result = result,
-            (2, Content::Number(target)) => compare.target = target,
-            (3, Content::Bytes(key)) => compare.range.key = key,
-            (4..=6 | 8, Content::Number(number)) => {
+            (1, WireValue::Number(result)) => compare.result = result,
+            (2, WireValue::Number(target)) => compare.target = target,
+            (3, WireValue::Bytes(key)) => compare.range.key = key,
+            (4..=6 | 8, WireValue::Number(number)) => {
                 compare.given = match field {
                     4 => Compare::VERSION,
                     5 => Compare::CREATED,
@@ -275,12 +284,12 @@ fn compare(bytes: &[u8]) -> Result<Compare<'_>, InvalidMessage> {
                 compare.number = number.cast_signed();
                 compare.value = &[];
             }
-            (7, Content::Bytes(value)) => {
+            (7, WireValue::Bytes(value)) => {
                 compare.given = Compare::VALUE;
                 compare.value = value;
                 compare.number = 0;
             }
-            (64, Content::Bytes(end)) => compare.range.end = end,
+            (64, WireValue::Bytes(end)) => compare.range.end = end,
             _ => {}
         },
     )?;

@@ -1,15 +1,15 @@
 //! Overlays a database's keys with the changes made during a replay.
 
 use super::super::error::KeyspaceError;
-use super::super::key_state::{KeyState, MAX_KEY_BYTES, key_of};
+use super::super::key_state::{KeyState, MAX_KEY_BYTES, encoded_key};
 use super::super::sorted::SortedKeys;
-use super::super::sources::{Fingerprints, PREFIX_BYTES};
-use super::halt::Halt;
+use super::super::sources::{PREFIX_BYTES, ValueFingerprinter};
+use super::halt::ReplayHalt;
 use super::request::{Put, Range};
-use crate::bolt::{Bolt, Value};
+use crate::bolt::{BoltFile, ElementValue};
 use crate::mvcc::buckets::{KEY_BUCKET, LEASE_BUCKET};
-use crate::mvcc::{RecordKey, Revision, user_record};
-use crate::{Failure, Scratch, ScratchSource};
+use crate::mvcc::{RecordKey, Revision, decode_record};
+use crate::{FileAccessError, Scratch, ScratchSource};
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -21,7 +21,7 @@ const OVERHEAD_BYTES: usize = 320;
 const END_OF_KEYS: &[u8] = b"\0";
 
 #[derive(Debug, Clone, Copy)]
-pub(super) enum ValuePlace {
+pub(super) enum ValueLocation {
     /// In the record of this revision.
     Record(Revision),
     /// At this offset in the scratch file.
@@ -30,13 +30,13 @@ pub(super) enum ValuePlace {
 
 /// The newest record of a key that the WAL changed.
 #[derive(Debug)]
-pub(in crate::keyspace) struct Changed {
+pub(in crate::keyspace) struct ReplayedKey {
     /// Its `key` is empty, because the map already stores the key.
     state: KeyState,
-    value: ValuePlace,
+    value: ValueLocation,
 }
 
-impl Changed {
+impl ReplayedKey {
     pub(in crate::keyspace) fn state(&self, key: &[u8]) -> KeyState {
         KeyState {
             key: key.into(),
@@ -46,11 +46,11 @@ impl Changed {
 }
 
 /// The keyspace during a replay.
-pub(super) struct Store<'s, 'f> {
-    bolt: &'s Bolt<'f>,
+pub(super) struct ReplayStore<'s, 'f> {
+    bolt: &'s BoltFile<'f>,
     base: &'s SortedKeys,
-    fingerprints: &'s mut Fingerprints,
-    changed: BTreeMap<Vec<u8>, Option<Changed>>,
+    fingerprints: &'s mut ValueFingerprinter,
+    changed: BTreeMap<Vec<u8>, Option<ReplayedKey>>,
     changed_bytes: usize,
     values: Box<dyn Scratch>,
     values_bytes: u64,
@@ -61,21 +61,21 @@ pub(super) struct Store<'s, 'f> {
     changes: i64,
 }
 
-impl<'s, 'f> Store<'s, 'f> {
+impl<'s, 'f> ReplayStore<'s, 'f> {
     pub(super) fn new(
-        bolt: &'s Bolt<'f>,
+        bolt: &'s BoltFile<'f>,
         base: &'s SortedKeys,
         revision: i64,
-        fingerprints: &'s mut Fingerprints,
+        fingerprints: &'s mut ValueFingerprinter,
         scratch: &dyn ScratchSource,
-    ) -> Result<Self, Failure> {
-        Ok(Store {
+    ) -> Result<Self, FileAccessError> {
+        Ok(ReplayStore {
             bolt,
             base,
             fingerprints,
             changed: BTreeMap::new(),
             changed_bytes: 0,
-            values: scratch.create().map_err(Failure::scratch)?,
+            values: scratch.create().map_err(FileAccessError::scratch)?,
             values_bytes: 0,
             keys_of_leases: BTreeMap::new(),
             revision,
@@ -120,7 +120,10 @@ impl<'s, 'f> Store<'s, 'f> {
         Ok(leases.next()?.is_some_and(|item| item.key == key))
     }
 
-    pub(super) fn get(&self, key: &[u8]) -> Result<Option<(KeyState, ValuePlace)>, Failure> {
+    pub(super) fn get(
+        &self,
+        key: &[u8],
+    ) -> Result<Option<(KeyState, ValueLocation)>, FileAccessError> {
         if let Some(changed) = self.changed.get(key) {
             return Ok(changed
                 .as_ref()
@@ -128,17 +131,17 @@ impl<'s, 'f> Store<'s, 'f> {
         }
         let state = self.base.get(key)?;
         Ok(state.map(|state| {
-            let place = ValuePlace::Record(state.mod_revision);
+            let place = ValueLocation::Record(state.mod_revision);
             (state, place)
         }))
     }
 
     /// Calls `each` for the keys in `range`, in order, until it returns false.
-    pub(super) fn each_in(
+    pub(super) fn for_each_in_range(
         &self,
         range: Range<'_>,
-        each: &mut dyn FnMut(KeyState, ValuePlace) -> Result<bool, Halt>,
-    ) -> Result<(), Halt> {
+        each: &mut dyn FnMut(KeyState, ValueLocation) -> Result<bool, ReplayHalt>,
+    ) -> Result<(), ReplayHalt> {
         if range.end.is_empty() {
             if let Some((state, place)) = self.get(range.key)? {
                 each(state, place)?;
@@ -150,7 +153,7 @@ impl<'s, 'f> Store<'s, 'f> {
         let from = (Bound::Included(range.key), Bound::Unbounded);
         let mut changed = self.changed.range::<[u8], _>(from).peekable();
         loop {
-            let stored = base.peek()?.map(key_of);
+            let stored = base.peek()?.map(encoded_key);
             let order = match (stored, changed.peek()) {
                 (None, None) => return Ok(()),
                 (Some(_), None) => Ordering::Less,
@@ -161,7 +164,7 @@ impl<'s, 'f> Store<'s, 'f> {
                 Ordering::Less => {
                     let state = base.next()?.map(KeyState::decode).transpose()?;
                     state.map(|state| {
-                        let place = ValuePlace::Record(state.mod_revision);
+                        let place = ValueLocation::Record(state.mod_revision);
                         (state, place)
                     })
                 }
@@ -187,21 +190,26 @@ impl<'s, 'f> Store<'s, 'f> {
         }
     }
 
-    pub(super) fn compare_value(&self, place: ValuePlace, other: &[u8]) -> Result<Ordering, Halt> {
+    pub(super) fn compare_value(
+        &self,
+        place: ValueLocation,
+        other: &[u8],
+    ) -> Result<Ordering, ReplayHalt> {
         match place {
-            ValuePlace::Scratch(at) => {
+            ValueLocation::Scratch(at) => {
                 let mut len = [0; 8];
                 let read = |buf: &mut [u8], at| {
                     let read = self.values.read_exact_at(buf, at);
-                    read.map_err(Failure::scratch)
+                    read.map_err(FileAccessError::scratch)
                 };
                 read(&mut len, at)?;
                 let mut value = vec![0; u64::from_le_bytes(len) as usize];
                 read(&mut value, at + 8)?;
                 Ok(value.as_slice().cmp(other))
             }
-            ValuePlace::Record(revision) => {
-                let gone = || Halt::Stop(format!("the record for revision {revision} is missing"));
+            ValueLocation::Record(revision) => {
+                let gone =
+                    || ReplayHalt::Stop(format!("the record for revision {revision} is missing"));
                 let mut records = self.bolt.cursor(KEY_BUCKET)?.ok_or_else(gone)?;
                 records.seek(&revision.to_key())?;
                 let mut item = records.next()?.ok_or_else(gone)?;
@@ -209,11 +217,11 @@ impl<'s, 'f> Store<'s, 'f> {
                 if key.revision != revision {
                     return Err(gone());
                 }
-                let record = user_record(&key, &mut item.value)?;
+                let record = decode_record(&key, &mut item.value)?;
                 let mut rest = other;
                 let mut order = Ordering::Equal;
                 let (at, end) = (record.value.start, record.value.end);
-                item.value.pieces(at, end, |piece| {
+                item.value.for_each_chunk(at, end, |piece| {
                     if order.is_eq() {
                         let (first, after) =
                             rest.split_at_checked(piece.len()).unwrap_or((rest, &[]));
@@ -242,27 +250,27 @@ impl<'s, 'f> Store<'s, 'f> {
     pub(super) fn reserve<'k>(
         &mut self,
         keys: impl IntoIterator<Item = &'k [u8]>,
-    ) -> Result<(), Halt> {
+    ) -> Result<(), ReplayHalt> {
         let new = keys
             .into_iter()
             .filter(|key| !self.changed.contains_key(*key));
         let bytes = self.changed_bytes + new.map(needed_bytes).sum::<usize>();
         if bytes > MAX_CHANGED_BYTES {
-            return Err(too_many());
+            return Err(too_many_keys());
         }
         self.changed_bytes = bytes;
         Ok(())
     }
 
-    /// Writes a key, which must have been passed to [`Store::reserve`].
-    pub(super) fn put(&mut self, put: &Put<'_>) -> Result<(), Halt> {
+    /// Writes a key, which must have been passed to [`ReplayStore::reserve`].
+    pub(super) fn put(&mut self, put: &Put<'_>) -> Result<(), ReplayHalt> {
         let main = self.revision.saturating_add(1);
         let mod_revision = Revision {
             main,
             sub: self.changes,
         };
         if put.key.len() > MAX_KEY_BYTES {
-            return Err(Halt::Failed(KeyspaceError::LongKey {
+            return Err(ReplayHalt::Failed(KeyspaceError::LongKey {
                 revision: mod_revision,
                 found_bytes: put.key.len() as u64,
             }));
@@ -281,12 +289,12 @@ impl<'s, 'f> Store<'s, 'f> {
                 (state.value_bytes, state.fingerprint, state.label, *place)
             }
             _ => {
-                let mut value = Value::whole(put.value);
+                let mut value = ElementValue::from_slice(put.value);
                 let end = value.len();
-                let fingerprint = self.fingerprints.of(&mut value, 0, end)?;
-                let prefix = value.piece(0, PREFIX_BYTES)?;
-                let label = self.fingerprints.number(prefix);
-                (end, fingerprint, label, self.keep(put.value)?)
+                let fingerprint = self.fingerprints.fingerprint(&mut value, 0, end)?;
+                let prefix = value.chunk(0, PREFIX_BYTES)?;
+                let label = self.fingerprints.intern_label(prefix);
+                (end, fingerprint, label, self.spill_value(put.value)?)
             }
         };
         let state = KeyState {
@@ -302,21 +310,23 @@ impl<'s, 'f> Store<'s, 'f> {
         };
         self.changes += 1;
         self.changed
-            .insert(put.key.into(), Some(Changed { state, value }));
+            .insert(put.key.into(), Some(ReplayedKey { state, value }));
         Ok(())
     }
 
-    fn keep(&mut self, value: &[u8]) -> Result<ValuePlace, Failure> {
+    fn spill_value(&mut self, value: &[u8]) -> Result<ValueLocation, FileAccessError> {
         let at = self.values_bytes;
         let len = (value.len() as u64).to_le_bytes();
         for bytes in [&len, value] {
-            self.values.append(bytes).map_err(Failure::scratch)?;
+            self.values
+                .append(bytes)
+                .map_err(FileAccessError::scratch)?;
             self.values_bytes += bytes.len() as u64;
         }
-        Ok(ValuePlace::Scratch(at))
+        Ok(ValueLocation::Scratch(at))
     }
 
-    /// Deletes existing keys, which must have been passed to [`Store::reserve`].
+    /// Deletes existing keys, which must have been passed to [`ReplayStore::reserve`].
     pub(super) fn delete(&mut self, keys: impl IntoIterator<Item = Vec<u8>>) {
         for key in keys {
             self.changes += 1;
@@ -329,15 +339,15 @@ impl<'s, 'f> Store<'s, 'f> {
         &self,
         range: Range<'_>,
         keys: &mut BTreeSet<Vec<u8>>,
-    ) -> Result<(), Halt> {
+    ) -> Result<(), ReplayHalt> {
         let mut bytes: usize = keys.iter().map(|key| needed_bytes(key)).sum();
-        self.each_in(range, &mut |state, _| {
+        self.for_each_in_range(range, &mut |state, _| {
             let key_bytes = needed_bytes(&state.key);
             if keys.insert(state.key) {
                 bytes += key_bytes;
             }
             if bytes > MAX_CHANGED_BYTES {
-                Err(too_many())
+                Err(too_many_keys())
             } else {
                 Ok(true)
             }
@@ -355,7 +365,7 @@ impl<'s, 'f> Store<'s, 'f> {
     }
 
     /// Returns the changed keys and the final revision.
-    pub(super) fn finish(self) -> (BTreeMap<Vec<u8>, Option<Changed>>, i64) {
+    pub(super) fn finish(self) -> (BTreeMap<Vec<u8>, Option<ReplayedKey>>, i64) {
         (self.changed, self.revision)
     }
 }
@@ -364,6 +374,6 @@ fn needed_bytes(key: &[u8]) -> usize {
     key.len() + OVERHEAD_BYTES
 }
 
-fn too_many() -> Halt {
-    Halt::Stop("too many changed keys to fit in memory".into())
+fn too_many_keys() -> ReplayHalt {
+    ReplayHalt::Stop("too many changed keys to fit in memory".into())
 }

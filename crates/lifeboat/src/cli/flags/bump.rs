@@ -1,6 +1,6 @@
 //! Defines the flags that set a restored cluster's starting revision.
 
-use restore::new_cluster::revision_bump::Bump;
+use restore::new_cluster::revision_bump::RevisionBump;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct BumpArgs {
@@ -18,19 +18,19 @@ pub(crate) struct BumpArgs {
 }
 
 /// Parses the flags, rejecting the same combinations as `etcdutl`.
-pub(crate) fn parse_bump(args: &BumpArgs) -> Result<Bump, String> {
+pub(crate) fn parse_bump(args: &BumpArgs) -> Result<RevisionBump, String> {
     if let Some(revision) = args.bump_to_revision {
-        return Ok(Bump::To(revision));
+        return Ok(RevisionBump::To(revision));
     }
     let number = match args.bump_revision.as_deref() {
-        Some("auto") => return Ok(Bump::Auto),
+        Some("auto") => return Ok(RevisionBump::Auto),
         None => 0,
         Some(text) => text.parse::<u64>().map_err(|_| {
             format!("--bump-revision {text:?} is invalid: expected a number or auto")
         })?,
     };
     match (number, args.mark_compacted) {
-        (0, false) => Ok(Bump::None),
+        (0, false) => Ok(RevisionBump::None),
         (0, true) => Err("--mark-compacted requires --bump-revision".into()),
         (_, false) => Err(
             "--bump-revision requires --mark-compacted; without it, watch clients would not \
@@ -38,7 +38,7 @@ pub(crate) fn parse_bump(args: &BumpArgs) -> Result<Bump, String> {
                 .into(),
         ),
         (number, true) => i64::try_from(number)
-            .map(Bump::By)
+            .map(RevisionBump::By)
             .map_err(|_| format!("--bump-revision {number} is too large")),
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::cli::{duration, output};
 use kube::{Client, Config};
-use kubeconfig::{Connection, Overrides, Settings};
+use kubeconfig::{ApiServerConnection, ConnectionSettings, KubeconfigOverrides};
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::OnceLock;
@@ -65,7 +65,7 @@ pub(crate) struct ClusterArgs {
 
     /// Cached, because a kubeconfig may be a pipe and a credential plugin should run only once.
     #[arg(skip)]
-    connection: OnceLock<Connection>,
+    connection: OnceLock<ApiServerConnection>,
 }
 
 /// Omits the flags, which can contain secrets.
@@ -92,7 +92,7 @@ impl ClusterArgs {
     pub(crate) async fn client(&self) -> anyhow::Result<Client> {
         let client = self.connection()?.client().await?;
         let timeout = self.request_timeout.filter(|timeout| !timeout.is_zero());
-        Ok(cluster_client::with_time_limits(client, timeout))
+        Ok(cluster_client::with_request_timeout(client, timeout))
     }
 
     /// Returns the client and its `Config`, which has the server and namespace but no credentials.
@@ -102,8 +102,8 @@ impl ClusterArgs {
     }
 
     /// Describes the target cluster to a user who is about to change it.
-    pub(crate) async fn described(&self) -> String {
-        let Ok(settings) = self.connection().map(Connection::settings) else {
+    pub(crate) async fn describe_target(&self) -> String {
+        let Ok(settings) = self.connection().map(ApiServerConnection::settings) else {
             return "Target cluster: unknown".into();
         };
         // `--cluster` and `--server` override the context's cluster.
@@ -114,19 +114,19 @@ impl ClusterArgs {
         output::one_line(&format!("Target cluster: {address}{context}"))
     }
 
-    fn connection(&self) -> Result<&Connection, kubeconfig::Error> {
+    fn connection(&self) -> Result<&ApiServerConnection, kubeconfig::Error> {
         if let Some(connection) = self.connection.get() {
             return Ok(connection);
         }
-        let connection = Connection::new(Settings::load(&self.overrides())?)?;
+        let connection = ApiServerConnection::new(ConnectionSettings::load(&self.overrides())?)?;
         Ok(self.connection.get_or_init(|| connection))
     }
 
-    fn overrides(&self) -> Overrides {
+    fn overrides(&self) -> KubeconfigOverrides {
         // kubectl treats an empty value, as in `--context "$UNSET"`, as unset.
         let text = |flag: &Option<String>| flag.clone().filter(|value| !value.is_empty());
         let path = |flag: &Option<String>| text(flag).map(PathBuf::from);
-        Overrides {
+        KubeconfigOverrides {
             kubeconfig: path(&self.kubeconfig),
             context: text(&self.context),
             cluster: text(&self.cluster_name),

@@ -1,6 +1,6 @@
 //! Defines the etcd connection flags, which also read etcdctl's environment variables.
 
-use etcd_client::{Connection, User};
+use etcd_client::{ConnectionConfig, EtcdCredentials};
 use std::path::PathBuf;
 use text::shell::ShellCommand;
 
@@ -45,12 +45,12 @@ pub(crate) struct UserArgs {
 }
 
 impl ConnectionArgs {
-    pub(crate) fn to_connection(&self, endpoint: String) -> Result<Connection, String> {
+    pub(crate) fn to_connection(&self, endpoint: String) -> Result<ConnectionConfig, String> {
         let user = self.user.to_user()?;
         if self.cert.is_some() != self.key.is_some() {
             return Err("--cert and --key must be used together".into());
         }
-        Ok(Connection {
+        Ok(ConnectionConfig {
             endpoint,
             ca_file: self.cacert.clone(),
             cert_file: self.cert.clone(),
@@ -61,7 +61,7 @@ impl ConnectionArgs {
 }
 
 impl UserArgs {
-    pub(crate) fn to_user(&self) -> Result<Option<User>, String> {
+    pub(crate) fn to_user(&self) -> Result<Option<EtcdCredentials>, String> {
         let Some(user) = &self.user else {
             return Ok(None);
         };
@@ -76,7 +76,7 @@ impl UserArgs {
                 })?,
             ),
         };
-        Ok(Some(User {
+        Ok(Some(EtcdCredentials {
             name: name.into(),
             password,
         }))

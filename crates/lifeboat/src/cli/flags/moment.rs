@@ -1,12 +1,12 @@
 //! Defines the point-in-time recovery flags.
 
 use jiff::Zoned;
-use policy::point_in_time::moment;
-use restore::Wanted;
+use policy::point_in_time::parse_time;
+use restore::RecoveryTarget;
 
 #[derive(Debug, Clone, clap::Args)]
 #[command(next_help_heading = "Point-in-time recovery")]
-pub(crate) struct MomentArgs {
+pub(crate) struct RollForwardArgs {
     /// Use the state at this time, such as 1h (ago), "yesterday 22:00" or 2026-11-22T03:15:00Z.
     /// With this flag, `latest` selects the most recent backup before that time
     #[arg(id = "moment", long = "at", alias = "to", value_name = "TIME")]
@@ -17,16 +17,16 @@ pub(crate) struct MomentArgs {
     to_revision: Option<i64>,
 }
 
-impl MomentArgs {
+impl RollForwardArgs {
     /// Returns the requested point in time, or `None` to use the backup as is.
-    pub(crate) fn moment(&self) -> Result<Option<Wanted>, String> {
+    pub(crate) fn point_in_time(&self) -> Result<Option<RecoveryTarget>, String> {
         match (&self.time, self.to_revision) {
-            (Some(text), _) => time(text).map(|time| Some(Wanted::Time(time))),
-            (None, revision) => Ok(revision.map(Wanted::Revision)),
+            (Some(text), _) => parse_at_flag(text).map(|time| Some(RecoveryTarget::Time(time))),
+            (None, revision) => Ok(revision.map(RecoveryTarget::Revision)),
         }
     }
 }
 
-fn time(text: &str) -> Result<jiff::Timestamp, String> {
-    moment(text, &Zoned::now()).map_err(|error| format!("--at {error}"))
+fn parse_at_flag(text: &str) -> Result<jiff::Timestamp, String> {
+    parse_time(text, &Zoned::now()).map_err(|error| format!("--at {error}"))
 }

@@ -1,7 +1,7 @@
 //! Defines the flags that describe the node and its etcd.
 
 use crate::cli::flags::connection::ConnectionArgs;
-use backup::node::{NodeOptions, NodeProblem, NodeRuns};
+use backup::node::{NodeBackupSettings, NodeDiscoveryError, NodeOptions};
 use platform::Platform;
 use policy::metadata::{SnapshotSource, Trigger};
 use std::path::{Path, PathBuf};
@@ -27,7 +27,7 @@ pub(crate) struct NodeArgs {
     /// How to take the snapshot. `file` uses less CPU, but triggers etcd's
     /// etcdHighNumberOfFailedGRPCRequests alert
     #[arg(long, value_enum, default_value = "auto")]
-    source: Source,
+    source: SnapshotSourceArg,
     /// Data directory of the etcd member on this node [default: discovered from the node's files]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
@@ -44,7 +44,7 @@ pub(crate) struct NodeArgs {
 
 /// Source of a snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-enum Source {
+enum SnapshotSourceArg {
     /// Currently the same as `stream`.
     Auto,
     /// Stream the snapshot from the member.
@@ -53,12 +53,12 @@ enum Source {
     File,
 }
 
-impl From<Source> for Option<SnapshotSource> {
-    fn from(source: Source) -> Self {
+impl From<SnapshotSourceArg> for Option<SnapshotSource> {
+    fn from(source: SnapshotSourceArg) -> Self {
         match source {
-            Source::Auto => None,
-            Source::Stream => Some(SnapshotSource::Stream),
-            Source::File => Some(SnapshotSource::File),
+            SnapshotSourceArg::Auto => None,
+            SnapshotSourceArg::Stream => Some(SnapshotSource::Stream),
+            SnapshotSourceArg::File => Some(SnapshotSource::File),
         }
     }
 }
@@ -85,13 +85,17 @@ impl NodeArgs {
         self.options().map(|_| ())
     }
 
-    pub(crate) fn platform(&self) -> Result<Platform, NodeProblem> {
+    pub(crate) fn platform(&self) -> Result<Platform, NodeDiscoveryError> {
         self.options()?.platform()
     }
 
     /// Returns the backup run settings for each etcd instance on this node.
-    pub(crate) fn runs(&self, origin: &str, trigger: Trigger) -> Result<NodeRuns, NodeProblem> {
-        self.options()?.runs(origin, trigger)
+    pub(crate) fn run_settings(
+        &self,
+        origin: &str,
+        trigger: Trigger,
+    ) -> Result<NodeBackupSettings, NodeDiscoveryError> {
+        self.options()?.backup_settings(origin, trigger)
     }
 
     #[cfg_attr(not(feature = "kubernetes"), allow(dead_code))]

@@ -2,9 +2,9 @@
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use jiff::tz::TimeZone;
-use offsite::format::Keep;
-use offsite::store::{Lock, StoreSettings, StoreUrl};
-use server::{PublicKeys, UploadConfig, UploadPlan, parse_upload_schedule};
+use offsite::format::OffsiteRetention;
+use offsite::store::{ObjectLockMode, StoreSettings, StoreUrl};
+use server::{RecipientKeySource, UploadConfig, UploadPlan, parse_upload_schedule};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -30,11 +30,11 @@ pub(crate) struct OffsiteArgs {
     offsite_schedule: String,
     /// Number of hourly, daily, weekly and monthly off-site backups to retain
     #[arg(long, value_name = "PERIODS", default_value_t, requires = "offsite")]
-    offsite_keep: Keep,
+    offsite_keep: OffsiteRetention,
     /// Object lock mode for uploaded backups. A lock prevents deletion until it expires. Privileged
     /// users can bypass a governance lock, but no one can bypass a compliance lock
-    #[arg(long, value_name = "LOCK", default_value_t, requires = "offsite", value_parser = PossibleValuesParser::new(Lock::ALL.map(Lock::name)).try_map(|name| name.parse::<Lock>()))]
-    offsite_lock: Lock,
+    #[arg(long, value_name = "LOCK", default_value_t, requires = "offsite", value_parser = PossibleValuesParser::new(ObjectLockMode::ALL.map(ObjectLockMode::name)).try_map(|name| name.parse::<ObjectLockMode>()))]
+    offsite_lock: ObjectLockMode,
     /// Upload bandwidth limit, in MiB per second
     #[arg(long, value_name = "MIB", requires = "offsite", value_parser = clap::value_parser!(u64).range(1..))]
     offsite_max_bandwidth: Option<u64>,
@@ -62,7 +62,7 @@ impl OffsiteArgs {
                     .into(),
             );
         };
-        let keys = PublicKeys::File(recipients.clone());
+        let keys = RecipientKeySource::File(recipients.clone());
         keys.recipients().map_err(|error| error.to_string())?;
         let times = parse_upload_schedule(&self.offsite_schedule, zone.clone());
         Ok(UploadConfig::Enabled(Arc::new(UploadPlan {

@@ -1,15 +1,15 @@
 //! Defines the retention flags, with upstream's spellings as aliases.
 
 use clap::ValueEnum;
-use policy::retention::rules::Policy;
+use policy::retention::rules::RetentionLimit;
 use text::shell::ShellCommand;
 
-pub(crate) const DEFAULT_NUMBER: u64 = 15;
-const DEFAULT_SIZE_GIB: u64 = 10;
+pub(crate) const DEFAULT_MAX_BACKUPS: u64 = 15;
+const DEFAULT_MAX_SIZE_GIB: u64 = 10;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 #[value(rename_all = "PascalCase")]
-pub(crate) enum Type {
+pub(crate) enum RetentionTypeArg {
     /// Keep the most recent backups, up to --max-number-of-backups.
     RetentionNumber,
     /// Keep the most recent backups that fit within --max-size-of-backups-gb.
@@ -33,7 +33,11 @@ pub(crate) struct RetentionArgs {
 
 impl RetentionArgs {
     /// Builds the policy. Fails if a limit does not apply to the policy type.
-    pub(crate) fn policy(&self, kind: Type, default_number: u64) -> Result<Policy, String> {
+    pub(crate) fn policy(
+        &self,
+        kind: RetentionTypeArg,
+        default_number: u64,
+    ) -> Result<RetentionLimit, String> {
         let misplaced = |flag: &str, kind: &str| {
             Err(format!(
                 "{flag} requires {}: remove the flag or change --type",
@@ -41,27 +45,27 @@ impl RetentionArgs {
             ))
         };
         match kind {
-            Type::RetentionNumber if self.max_size_of_backups_gb.is_some() => {
+            RetentionTypeArg::RetentionNumber if self.max_size_of_backups_gb.is_some() => {
                 misplaced("--max-size-of-backups-gb", "RetentionSize")
             }
-            Type::RetentionSize if self.max_number_of_backups.is_some() => {
+            RetentionTypeArg::RetentionSize if self.max_number_of_backups.is_some() => {
                 misplaced("--max-number-of-backups", "RetentionNumber")
             }
-            Type::None if self.max_number_of_backups.is_some() => {
+            RetentionTypeArg::None if self.max_number_of_backups.is_some() => {
                 misplaced("--max-number-of-backups", "RetentionNumber")
             }
-            Type::None if self.max_size_of_backups_gb.is_some() => {
+            RetentionTypeArg::None if self.max_size_of_backups_gb.is_some() => {
                 misplaced("--max-size-of-backups-gb", "RetentionSize")
             }
-            Type::RetentionNumber => Ok(Policy::Number(
+            RetentionTypeArg::RetentionNumber => Ok(RetentionLimit::Number(
                 self.max_number_of_backups.unwrap_or(default_number),
             )),
-            Type::RetentionSize => Ok(Policy::SizeBytes(
+            RetentionTypeArg::RetentionSize => Ok(RetentionLimit::SizeBytes(
                 self.max_size_of_backups_gb
-                    .unwrap_or(DEFAULT_SIZE_GIB)
+                    .unwrap_or(DEFAULT_MAX_SIZE_GIB)
                     .saturating_mul(1 << 30),
             )),
-            Type::None => Ok(Policy::None),
+            RetentionTypeArg::None => Ok(RetentionLimit::None),
         }
     }
 }

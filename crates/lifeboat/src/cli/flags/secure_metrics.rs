@@ -1,6 +1,6 @@
 //! Defines the flags for serving metrics over TLS, named as in kube-rbac-proxy and Kubernetes.
 
-use server::{CertificateFiles, SecureListener};
+use server::{CertificateFiles, SecureListenerConfig};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
@@ -12,7 +12,7 @@ pub(crate) struct SecureMetricsArgs {
     #[arg(
         long,
         value_name = "ADDRESS",
-        value_parser = address,
+        value_parser = parse_listen_address,
         overrides_with = "secure_listen_address"
     )]
     secure_listen_address: Option<SocketAddr>,
@@ -26,12 +26,12 @@ pub(crate) struct SecureMetricsArgs {
 }
 
 impl SecureMetricsArgs {
-    pub(crate) fn listener(&self) -> Option<SecureListener> {
+    pub(crate) fn listener(&self) -> Option<SecureListenerConfig> {
         let files = self
             .tls_cert_file
             .clone()
             .zip(self.tls_private_key_file.clone());
-        Some(SecureListener {
+        Some(SecureListenerConfig {
             address: self.secure_listen_address?,
             files: files.map(|(certificate, key)| CertificateFiles { certificate, key }),
         })
@@ -39,7 +39,7 @@ impl SecureMetricsArgs {
 }
 
 /// Accepts brackets around IPv4 addresses too, so that `[$(POD_IP)]:9079` works in any cluster.
-fn address(text: &str) -> Result<SocketAddr, String> {
+fn parse_listen_address(text: &str) -> Result<SocketAddr, String> {
     let without = text.replace(['[', ']'], "");
     text.parse()
         .or_else(|_| without.parse())
@@ -51,16 +51,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_address_of_a_pod_can_be_of_either_family() {
+    fn listen_address_accepts_ipv4_and_ipv6() {
         for (given, expected) in [
             ("[10.0.0.1]:9079", "10.0.0.1:9079"),
             ("10.0.0.1:9079", "10.0.0.1:9079"),
             ("[fd00::1]:9079", "[fd00::1]:9079"),
         ] {
-            assert_eq!(address(given).unwrap().to_string(), expected);
+            assert_eq!(parse_listen_address(given).unwrap().to_string(), expected);
         }
         for wrong in ["[]:9079", "fd00::1", "9079", "node-1:9079", "[fd00::1]"] {
-            assert!(address(wrong).is_err(), "{wrong}");
+            assert!(parse_listen_address(wrong).is_err(), "{wrong}");
         }
     }
 }

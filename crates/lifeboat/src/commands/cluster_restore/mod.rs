@@ -2,24 +2,26 @@
 
 pub(crate) mod terminal;
 
-use crate::cli::ask::Consent;
+use crate::cli::ask::Confirmation;
 use crate::cli::color::Painter;
 use crate::cli::exit_code;
 use crate::cli::flags::connection::UserArgs;
-use crate::cli::flags::moment::MomentArgs;
+use crate::cli::flags::moment::RollForwardArgs;
 use crate::cli::output::{self, Format};
 use crate::cli::runtime::runtime;
 use crate::cli::source::SourceArgs;
-use recovery::diagnosis::{Advice, DiskState, MemberState, NodeFacts, Situation, advise};
-use recovery::journal::Together;
-use recovery::{Node, RecoveryError, RestoreFrom, RestoreOptions};
+use recovery::diagnosis::{
+    DataDirState, MemberState, NodeFacts, NodeSituation, RecoveryAdvice, advise,
+};
+use recovery::journal::MultiMemberRestore;
+use recovery::{ClusterRestoreOptions, LocalNode, RecoveryError, RestoreFrom};
 use repository::directory::DEFAULT_ROOT;
 use restore::new_cluster::initial_cluster::InitialCluster;
 use restore::new_cluster::token::RestoreId;
-use restore::random_id;
+use restore::random_restore_id;
 use serde::Serialize;
 use std::path::PathBuf;
-use terminal::{Terminal, options_table};
+use terminal::{TerminalConsole, options_table};
 
 /// Restore this node's control plane after a disaster, or rejoin the cluster
 ///
@@ -130,7 +132,7 @@ pub(crate) struct Args {
     )]
     output: Format,
     #[command(flatten)]
-    moment: MomentArgs,
+    moment: RollForwardArgs,
     #[command(flatten)]
     source: SourceArgs,
 }
@@ -142,7 +144,7 @@ struct Diagnosis<'f> {
     #[serde(flatten)]
     facts: &'f NodeFacts,
     #[serde(flatten)]
-    advice: &'f Advice,
+    advice: &'f RecoveryAdvice,
 }
 
 impl Args {
@@ -203,7 +205,7 @@ impl Args {
 
 impl Args {
     /// Parses the multi-node restore flags. The first node uses `random` as the restore ID.
-    fn together(&self, random: RestoreId) -> Result<Option<Together>, String> {
+    fn multi_node_restore(&self, random: RestoreId) -> Result<Option<MultiMemberRestore>, String> {
         let Some(members) = &self.members else {
             return Ok(None);
         };
@@ -212,7 +214,7 @@ impl Args {
         let id = given
             .unwrap_or(Ok(random))
             .map_err(|problem| problem.to_string())?;
-        Ok(Some(Together {
+        Ok(Some(MultiMemberRestore {
             members: members.clone(),
             restore_id: id.as_str().to_string(),
             revision: self.bump_to_revision,
@@ -232,7 +234,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             return Ok(exit_code::USAGE);
         }
     };
-    let moment = match args.moment.moment() {
+    let moment = match args.moment.point_in_time() {
         Ok(None) => None,
         Ok(Some(_)) if args.backup.is_none() => {
             output::error(
@@ -246,7 +248,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             return Ok(exit_code::USAGE);
         }
     };
-    let together = match args.together(random_id()?) {
+    let together = match args.multi_node_restore(random_restore_id()?) {
         Ok(together) => together,
         Err(problem) => {
             output::error(&problem);
@@ -254,24 +256,24 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         }
     };
     let backup = args.backup.as_deref();
-    let backup = backup.map(|text| args.source.bring_to(text, &args.backup_path, moment));
+    let backup = backup.map(|text| args.source.download_if_url(text, &args.backup_path, moment));
     let backup = backup.transpose()?;
     let runtime = runtime()?;
-    let node = Node::read(&args.backup_path, (backup.as_deref(), moment), user);
+    let node = LocalNode::load(&args.backup_path, (backup.as_deref(), moment), user);
     let node = match runtime.block_on(node) {
         Ok(node) => node,
         Err(RecoveryError::HasOwnTools(tools)) if tools.has_quorum && !args.has_action() => {
             output::print(&format!("{}\n", tools.text));
-            return Ok(exit_code::DONE);
+            return Ok(exit_code::SUCCESS);
         }
         Err(error) => return Err(error.into()),
     };
-    let terminal = &Terminal {
-        consent: Consent { is_given: args.yes },
+    let terminal = &TerminalConsole {
+        consent: Confirmation { is_given: args.yes },
         print: output::print,
     };
     if args.is_restore() {
-        let options = RestoreOptions {
+        let options = ClusterRestoreOptions {
             from: match backup {
                 Some(backup) => RestoreFrom::Backup { backup, moment },
                 None if args.newest => RestoreFrom::Newest,
@@ -285,25 +287,25 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         };
         runtime.block_on(recovery::restore(node, options, terminal))?;
     } else if args.stand_down {
-        runtime.block_on(recovery::stand_down(node, terminal))?;
+        runtime.block_on(recovery::fence_node(node, terminal))?;
     } else if args.join {
         runtime.block_on(recovery::join(node, args.endpoint, terminal))?;
     } else if args.resume {
         runtime.block_on(recovery::resume(node, args.endpoint, terminal))?;
     } else if args.rollback && args.force {
-        runtime.block_on(recovery::go_back(node, terminal))?;
+        runtime.block_on(recovery::force_roll_back(node, terminal))?;
     } else if args.rollback {
         runtime.block_on(recovery::roll_back(node, &args.without, terminal))?;
     } else if args.r#continue {
-        recovery::go_on(node, terminal)?;
+        recovery::continue_operation(node, terminal)?;
     } else {
         let facts = runtime.block_on(recovery::diagnose(&node, terminal));
         return print_diagnosis(&node, &facts, args.output);
     }
-    Ok(exit_code::DONE)
+    Ok(exit_code::SUCCESS)
 }
 
-fn print_diagnosis(node: &Node, facts: &NodeFacts, format: Format) -> anyhow::Result<u8> {
+fn print_diagnosis(node: &LocalNode, facts: &NodeFacts, format: Format) -> anyhow::Result<u8> {
     let advice = advise(facts);
     let text = match format {
         Format::Json => output::json(&Diagnosis {
@@ -311,16 +313,16 @@ fn print_diagnosis(node: &Node, facts: &NodeFacts, format: Format) -> anyhow::Re
             facts,
             advice: &advice,
         })?,
-        Format::Table => for_people(node, facts, &advice),
+        Format::Table => format_diagnosis(node, facts, &advice),
     };
     output::print(&text);
     Ok(match advice.situation {
-        Situation::Healthy => exit_code::DONE,
-        _ => exit_code::FAILED,
+        NodeSituation::Healthy => exit_code::SUCCESS,
+        _ => exit_code::FAILURE,
     })
 }
 
-fn for_people(node: &Node, facts: &NodeFacts, advice: &Advice) -> String {
+fn format_diagnosis(node: &LocalNode, facts: &NodeFacts, advice: &RecoveryAdvice) -> String {
     let member = match &facts.member {
         MemberState::Quorum {
             revision, learner, ..
@@ -342,9 +344,9 @@ fn for_people(node: &Node, facts: &NodeFacts, advice: &Advice) -> String {
         }
     };
     let disk = match &facts.disk {
-        DiskState::Missing => "no etcd data".into(),
-        DiskState::InUse => "in use by etcd".into(),
-        DiskState::Readable {
+        DataDirState::Missing => "no etcd data".into(),
+        DataDirState::InUse => "in use by etcd".into(),
+        DataDirState::Readable {
             revision,
             unapplied_entries,
             learner,
@@ -358,7 +360,7 @@ fn for_people(node: &Node, facts: &NodeFacts, advice: &Advice) -> String {
                  index {last_index}; unapplied WAL entries: {unapplied_entries}"
             )
         }
-        DiskState::Damaged { problem } => format!("unreadable: {}", output::one_line(problem)),
+        DataDirState::Damaged { problem } => format!("unreadable: {}", output::one_line(problem)),
     };
     let backup = facts.backup.as_ref().map_or_else(
         || format!("none in {}", node.backup_path.display()),
@@ -383,7 +385,11 @@ fn for_people(node: &Node, facts: &NodeFacts, advice: &Advice) -> String {
         rows.insert(1, ["last fatal error".into(), error.clone()]);
     }
     for peer in &facts.peers {
-        let text = format!("{}; peer URL {}", peer.state.text(), peer.urls.join(", "));
+        let text = format!(
+            "{}; peer URL {}",
+            peer.state.description(),
+            peer.urls.join(", ")
+        );
         rows.push([format!("member {}", peer.name), output::one_line(&text)]);
     }
     let options = Painter::stdout().columns(&options_table(&facts.options), &["STATUS"]);

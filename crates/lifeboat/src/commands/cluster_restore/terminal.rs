@@ -1,36 +1,36 @@
 //! Implements the terminal output and prompts of `cluster-restore` and `space`.
 
-use crate::cli::ask::{Consent, choose, report_step};
+use crate::cli::ask::{Confirmation, choose, report_step};
 use crate::cli::output::{self, one_line, table};
-use crate::cli::progress_bar::Bar;
-use disk::progress::Monitor;
-use kubernetes_objects::{Concern, VolumeAttachment};
-use recovery::{Console, NotConfirmed, Shown};
-use restore::options::ranking::{RecoveryOption, best};
+use crate::cli::progress_bar::TerminalProgress;
+use disk::progress::ProgressMonitor;
+use kubernetes_objects::{ReviewConcern, VolumeAttachment};
+use recovery::{Console, ConsoleMessage, NotConfirmed};
+use restore::options::ranking::{RecoveryOption, best_recovery_option};
 
-const MAX_ATTACHMENTS: usize = 20;
+const MAX_LISTED_ATTACHMENTS: usize = 20;
 
-pub(crate) struct Terminal {
-    pub(crate) consent: Consent,
+pub(crate) struct TerminalConsole {
+    pub(crate) consent: Confirmation,
     /// Prints plans and results. Lets a command keep standard output free for scripts.
     pub(crate) print: fn(&str),
 }
 
-impl Console for Terminal {
-    fn show(&self, what: Shown<'_>) {
+impl Console for TerminalConsole {
+    fn show(&self, what: ConsoleMessage<'_>) {
         match what {
-            Shown::Step(text) => report_step(text),
-            Shown::Reason(text) => output::note(text),
-            Shown::Result(text) => (self.print)(text),
-            Shown::Plan(rows) => (self.print)(&table(["PLAN", ""], rows.iter().cloned())),
-            Shown::Options(all) => (self.print)(&options_table(all)),
-            Shown::Concerns(all) => (self.print)(&concerns(all)),
-            Shown::Attachments(all) => (self.print)(&attachments(all)),
+            ConsoleMessage::Step(text) => report_step(text),
+            ConsoleMessage::Reason(text) => output::note(text),
+            ConsoleMessage::Result(text) => (self.print)(text),
+            ConsoleMessage::Plan(rows) => (self.print)(&table(["PLAN", ""], rows.iter().cloned())),
+            ConsoleMessage::Options(all) => (self.print)(&options_table(all)),
+            ConsoleMessage::Concerns(all) => (self.print)(&format_concerns(all)),
+            ConsoleMessage::Attachments(all) => (self.print)(&format_attachments(all)),
         }
     }
 
     fn confirm(&self, member: &str, what: &str) -> Result<(), NotConfirmed> {
-        let asked = self.consent.ask(member, what);
+        let asked = self.consent.confirm_member(member, what);
         asked.map_err(|error| NotConfirmed(output::with_causes(&error)))
     }
 
@@ -42,8 +42,8 @@ impl Console for Terminal {
         choose(question, options).map_err(|error| NotConfirmed(output::with_causes(&error)))
     }
 
-    fn progress(&self) -> Box<dyn Monitor + Send + Sync> {
-        Box::new(Bar::new())
+    fn progress(&self) -> Box<dyn ProgressMonitor + Send + Sync> {
+        Box::new(TerminalProgress::new())
     }
 }
 
@@ -52,7 +52,7 @@ pub(crate) fn options_table(all: &[RecoveryOption]) -> String {
     if all.is_empty() {
         return String::new();
     }
-    let best = best(all);
+    let best = best_recovery_option(all);
     let rows = all.iter().map(|option| {
         let mark = if Some(option) == best { " (best)" } else { "" };
         [
@@ -64,15 +64,15 @@ pub(crate) fn options_table(all: &[RecoveryOption]) -> String {
     table(["RECOVERY OPTION", "RECOVERY POINT", "STATUS"], rows) + "\n"
 }
 
-fn attachments(all: &[VolumeAttachment]) -> String {
-    let rows = all.iter().take(MAX_ATTACHMENTS).map(|one| {
+fn format_attachments(all: &[VolumeAttachment]) -> String {
+    let rows = all.iter().take(MAX_LISTED_ATTACHMENTS).map(|one| {
         [
             one_line(&one.node),
             one_line(one.volume.as_deref().unwrap_or("(inline volume)")),
             one_line(&one.name),
         ]
     });
-    let more = match all.len().saturating_sub(MAX_ATTACHMENTS) {
+    let more = match all.len().saturating_sub(MAX_LISTED_ATTACHMENTS) {
         0 => String::new(),
         more => format!("and {more} more\n"),
     };
@@ -86,7 +86,7 @@ fn attachments(all: &[VolumeAttachment]) -> String {
     )
 }
 
-fn concerns(all: &[Concern]) -> String {
+fn format_concerns(all: &[ReviewConcern]) -> String {
     let mut text = String::new();
     for concern in all {
         text += &match concern.reason.split_once(". ") {

@@ -1,7 +1,7 @@
 //! Implements `etcd-lifeboat get`, which shows objects at a point in time.
 
-use super::print::{self, ShowArgs};
-use super::which::{DEFAULT_NAMESPACE, PlaceArgs, WhenArgs, WhichArgs};
+use super::print::{self, ObjectOutputArgs};
+use super::which::{DEFAULT_NAMESPACE, HistorySourceArgs, ObjectSelectorArgs, PointInTimeArgs};
 use crate::commands::raw;
 use crate::commands::raw::select::{RawArgs, key_range};
 use queries::{GetQuery, QueryError};
@@ -22,13 +22,13 @@ Exit codes: 0 success, 1 not found or results incomplete, 2 usage error.")]
 #[command(mut_arg("raw", |raw| raw.conflicts_with_all(["namespace", "all_namespaces", "selector", "clean"])))]
 pub(crate) struct Args {
     #[command(flatten)]
-    which: WhichArgs,
+    which: ObjectSelectorArgs,
     #[command(flatten)]
-    when: WhenArgs,
+    when: PointInTimeArgs,
     #[command(flatten)]
-    show: ShowArgs,
+    show: ObjectOutputArgs,
     #[command(flatten)]
-    place: PlaceArgs,
+    place: HistorySourceArgs,
     #[command(flatten)]
     raw: RawArgs,
     /// With --raw, print only the value, byte for byte
@@ -49,8 +49,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     // A relative time is evaluated again afterward, so that it includes the changes just recorded.
     history.catch_up(args.when.point_in_time()?.time());
     let query = GetQuery {
-        objects: args.which.objects(DEFAULT_NAMESPACE),
+        objects: args.which.to_selector(DEFAULT_NAMESPACE),
         at: args.when.point_in_time()?,
     };
-    print::objects(&history, &query, args.show, args.which.is_one())
+    print::objects(&history, &query, args.show, args.which.is_single_object())
 }

@@ -1,21 +1,21 @@
 //! Implements `kubectl lifeboat get`, `history`, `diff`, `top` and `upgrade-check`.
 
 use super::log::LogArgs;
-use super::log_table::{self, LogFormat};
-use super::print::{self, ShowArgs};
+use super::log_table::{self, HistoryFormat};
+use super::print::{self, ObjectOutputArgs};
 use super::top;
-use super::upgrade_check::{self, ToArgs, UpgradeFormat};
-use super::which::{WhenArgs, WhichArgs, parse_time};
+use super::upgrade_check::{self, TargetVersionArgs, UpgradeFormat};
+use super::which::{ObjectSelectorArgs, PointInTimeArgs, parse_time};
 use crate::cli::flags::cluster::ClusterArgs;
 use crate::cli::runtime::runtime;
 use kube::Client;
-use queries::line::Line;
-use queries::remote::{RemoteHistory, Servers, command};
-use queries::{DiffQuery, GetQuery, History, LogQuery};
+use queries::line::ResultLine;
+use queries::remote::{BackupServers, RemoteHistory, command};
+use queries::{ClusterHistory, DiffQuery, GetQuery, LogQuery};
 use tokio::runtime::Runtime;
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct NodesArgs {
+pub(crate) struct NodeSelectionArgs {
     /// Query only this node [default: try each node until one returns complete results]
     #[arg(long, value_name = "NAME")]
     pub(crate) node: Option<String>,
@@ -37,13 +37,13 @@ Examples:
 Exit codes: 0 success, 1 not found or results incomplete, 2 usage error.")]
 pub(crate) struct GetArgs {
     #[command(flatten)]
-    which: WhichArgs,
+    which: ObjectSelectorArgs,
     #[command(flatten)]
-    when: WhenArgs,
+    when: PointInTimeArgs,
     #[command(flatten)]
-    show: ShowArgs,
+    show: ObjectOutputArgs,
     #[command(flatten)]
-    nodes: NodesArgs,
+    nodes: NodeSelectionArgs,
 }
 
 /// Show the change history of objects: who changed what, and when
@@ -58,11 +58,11 @@ Examples:
   kubectl lifeboat history all -n shop --since 1h")]
 pub(crate) struct LogInClusterArgs {
     #[command(flatten)]
-    which: WhichArgs,
+    which: ObjectSelectorArgs,
     #[command(flatten)]
     how: LogArgs,
     #[command(flatten)]
-    nodes: NodesArgs,
+    nodes: NodeSelectionArgs,
 }
 
 /// Compare objects between two points in time
@@ -75,7 +75,7 @@ Examples:
   kubectl lifeboat diff deployments -A --since 2d --until yesterday")]
 pub(crate) struct DiffArgs {
     #[command(flatten)]
-    which: WhichArgs,
+    which: ObjectSelectorArgs,
     /// Start time, such as 1h (one hour ago), yesterday or "2026-12-20 22:00"
     #[arg(long, alias = "at", value_name = "WHEN")]
     since: String,
@@ -84,9 +84,9 @@ pub(crate) struct DiffArgs {
     until: Option<String>,
     /// Output format
     #[arg(short, long, value_enum, default_value = "table")]
-    output: LogFormat,
+    output: HistoryFormat,
     #[command(flatten)]
-    nodes: NodesArgs,
+    nodes: NodeSelectionArgs,
 }
 
 /// Show which resources use the most space in etcd and who writes them
@@ -101,9 +101,9 @@ Examples:
 pub(crate) struct TopArgs {
     /// Output format
     #[arg(short, long, value_enum, default_value = "table")]
-    output: LogFormat,
+    output: HistoryFormat,
     #[command(flatten)]
-    nodes: NodesArgs,
+    nodes: NodeSelectionArgs,
 }
 
 /// Check the cluster for problems that would break its next upgrade
@@ -120,38 +120,38 @@ Examples:
 Exit codes: 0 no blockers, 1 blockers found or result unknown, 2 usage error.")]
 pub(crate) struct UpgradeCheckArgs {
     #[command(flatten)]
-    to: ToArgs,
+    to: TargetVersionArgs,
     /// Output format
     #[arg(short, long, value_enum, default_value = "text")]
     output: UpgradeFormat,
     #[command(flatten)]
-    nodes: NodesArgs,
+    nodes: NodeSelectionArgs,
 }
 
 fn get_query(
-    which: &WhichArgs,
-    when: &WhenArgs,
+    which: &ObjectSelectorArgs,
+    when: &PointInTimeArgs,
     default_namespace: &str,
 ) -> anyhow::Result<GetQuery> {
     Ok(GetQuery {
-        objects: which.objects(default_namespace),
+        objects: which.to_selector(default_namespace),
         at: when.point_in_time()?,
     })
 }
 
 /// Builds the command that gets objects on a node.
 pub(crate) fn get_command(
-    which: &WhichArgs,
-    when: &WhenArgs,
+    which: &ObjectSelectorArgs,
+    when: &PointInTimeArgs,
     default_namespace: &str,
 ) -> anyhow::Result<Vec<String>> {
     Ok(command::get(&get_query(which, when, default_namespace)?))
 }
 
 /// Builds the command that lists all known changes to objects on a node.
-pub(crate) fn log_command(which: &WhichArgs) -> Vec<String> {
+pub(crate) fn log_command(which: &ObjectSelectorArgs) -> Vec<String> {
     command::log(&LogQuery {
-        objects: which.objects(""),
+        objects: which.to_selector(""),
         since: None,
         limit: u16::MAX,
         status: false,
@@ -160,27 +160,27 @@ pub(crate) fn log_command(which: &WhichArgs) -> Vec<String> {
     })
 }
 
-impl NodesArgs {
+impl NodeSelectionArgs {
     /// Returns a client and the context's namespace.
     pub(crate) async fn connect(&self) -> anyhow::Result<(Client, String)> {
         let (config, client) = self.cluster.config_and_client().await?;
         Ok((client, config.default_namespace))
     }
 
-    pub(crate) fn servers(&self, client: &Client) -> Servers {
-        Servers {
+    pub(crate) fn servers(&self, client: &Client) -> BackupServers {
+        BackupServers {
             client: client.clone(),
             node: self.node.clone(),
-            warn: print::warnings(),
+            warn: print::warning_printer(),
         }
     }
 
     /// Runs a command on the nodes and returns the most complete answer.
-    pub(crate) async fn ask(
+    pub(crate) async fn query_nodes(
         &self,
         client: &Client,
         command: &[String],
-    ) -> anyhow::Result<Vec<Line>> {
+    ) -> anyhow::Result<Vec<ResultLine>> {
         Ok(self.servers(client).ask(command).await?)
     }
 
@@ -196,15 +196,15 @@ pub(crate) fn get(args: GetArgs) -> anyhow::Result<u8> {
     let runtime = runtime()?;
     let (history, namespace) = args.nodes.history(&runtime)?;
     let query = get_query(&args.which, &args.when, &namespace)?;
-    print::objects(&history, &query, args.show, args.which.is_one())
+    print::objects(&history, &query, args.show, args.which.is_single_object())
 }
 
 pub(crate) fn log(args: LogInClusterArgs) -> anyhow::Result<u8> {
     // Report an invalid time before connecting. The default namespace is filled in afterward.
-    let mut query = args.how.query(args.which.objects(""))?;
+    let mut query = args.how.query(args.which.to_selector(""))?;
     let runtime = runtime()?;
     let (history, namespace) = args.nodes.history(&runtime)?;
-    query.objects = args.which.objects(&namespace);
+    query.objects = args.which.to_selector(&namespace);
     log_table::print(args.how.output, args.how.patch, |sink| {
         history.log(&query, sink)
     })
@@ -216,7 +216,7 @@ pub(crate) fn diff(args: DiffArgs) -> anyhow::Result<u8> {
     let runtime = runtime()?;
     let (history, namespace) = args.nodes.history(&runtime)?;
     let query = DiffQuery {
-        objects: args.which.objects(&namespace),
+        objects: args.which.to_selector(&namespace),
         since,
         until,
     };

@@ -1,11 +1,11 @@
 //! Implements `etcd-lifeboat history`, which shows who changed objects and when.
 
-use super::log_table::{self, LogFormat};
-use super::which::{DEFAULT_NAMESPACE, PlaceArgs, WhichArgs, parse_time};
+use super::log_table::{self, HistoryFormat};
+use super::which::{DEFAULT_NAMESPACE, HistorySourceArgs, ObjectSelectorArgs, parse_time};
 use crate::commands::raw;
 use crate::commands::raw::select::{RawArgs, key_range};
 use jiff::Timestamp;
-use queries::{History, LogQuery, ObjectSelector};
+use queries::{ClusterHistory, LogQuery, ObjectSelector};
 
 /// Show the change history of Kubernetes objects: who changed what, and when
 ///
@@ -22,11 +22,11 @@ Examples:
 #[command(mut_arg("raw", |raw| raw.conflicts_with_all(["namespace", "all_namespaces", "selector", "sum", "status", "from"])))]
 pub(crate) struct Args {
     #[command(flatten)]
-    which: WhichArgs,
+    which: ObjectSelectorArgs,
     #[command(flatten)]
     how: LogArgs,
     #[command(flatten)]
-    place: PlaceArgs,
+    place: HistorySourceArgs,
     #[command(flatten)]
     raw: RawArgs,
 }
@@ -54,13 +54,13 @@ pub(crate) struct LogArgs {
     pub(crate) limit: u16,
     /// Output format
     #[arg(short, long, value_enum, default_value = "table")]
-    pub(crate) output: LogFormat,
+    pub(crate) output: HistoryFormat,
 }
 
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let (which, how) = (&args.which, &args.how);
     if args.raw.raw {
-        let shown = raw::log::Shown {
+        let shown = raw::log::KeyLogOptions {
             since: parse_time(how.since.as_deref())?.unwrap_or(Timestamp::MIN),
             limit: how.limit,
             has_values: how.patch,
@@ -69,7 +69,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         let keys = key_range(&which.what, args.raw.prefix)?;
         return raw::log::run(&keys, &args.place.backup_path, &shown);
     }
-    let query = how.query(which.objects(DEFAULT_NAMESPACE))?;
+    let query = how.query(which.to_selector(DEFAULT_NAMESPACE))?;
     let (history, _download) = args.place.open()?;
     log_table::print(how.output, how.patch, |sink| history.log(&query, sink))
 }

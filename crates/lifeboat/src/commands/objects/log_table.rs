@@ -3,15 +3,15 @@
 use super::print::stream;
 use crate::cli::exit_code;
 use crate::cli::output;
-use queries::Sink;
-use queries::line::{Event, Line, display_name};
+use queries::LineSink;
+use queries::line::{ObjectChangeEvent, ResultLine, display_name};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
-use text::time::local;
+use text::time::format_local;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum LogFormat {
+pub(crate) enum HistoryFormat {
     /// Human-readable table
     Table,
     /// Machine-readable JSON
@@ -22,25 +22,27 @@ pub(crate) enum LogFormat {
 }
 
 /// Longer table cells are truncated.
-const MAX_SHOWN: usize = 200;
+const MAX_CELL_CHARS: usize = 200;
 const MAX_REASONS: usize = 5;
 /// Rows are printed in batches of this size so that their columns align.
-const MAX_ROWS: usize = 2000;
+const ROWS_PER_BATCH: usize = 2000;
 
 /// Prints the changes that a query finds, and returns the exit code.
 pub(super) fn print<E: Into<anyhow::Error>>(
-    format: LogFormat,
+    format: HistoryFormat,
     with_values: bool,
-    query: impl FnOnce(Sink<'_>) -> Result<(), E>,
+    query: impl FnOnce(LineSink<'_>) -> Result<(), E>,
 ) -> anyhow::Result<u8> {
     let mut printer = LogPrinter::new(format, with_values);
-    stream(query, |line| printer.take(line).map(ControlFlow::Continue))?;
+    stream(query, |line| {
+        printer.print_line(line).map(ControlFlow::Continue)
+    })?;
     Ok(printer.finish())
 }
 
 /// Prints results as they arrive, because a large cluster's changes do not fit in memory.
 struct LogPrinter {
-    format: LogFormat,
+    format: HistoryFormat,
     with_values: bool,
     has_printed: bool,
     rows: Vec<[String; 4]>,
@@ -50,7 +52,7 @@ struct LogPrinter {
 }
 
 impl LogPrinter {
-    fn new(format: LogFormat, with_values: bool) -> Self {
+    fn new(format: HistoryFormat, with_values: bool) -> Self {
         LogPrinter {
             format,
             with_values,
@@ -61,34 +63,34 @@ impl LogPrinter {
         }
     }
 
-    fn take(&mut self, line: Line) -> anyhow::Result<()> {
+    fn print_line(&mut self, line: ResultLine) -> anyhow::Result<()> {
         match self.format {
-            LogFormat::Json => {
+            HistoryFormat::Json => {
                 let before = if self.has_printed { ',' } else { '[' };
                 let item = output::json(&line)?.trim_end().replace('\n', "\n  ");
                 output::print(&format!("{before}\n  {item}"));
                 self.has_printed = true;
             }
-            LogFormat::Lines => output::print(&(serde_json::to_string(&line)? + "\n")),
-            LogFormat::Table => self.show(&line),
+            HistoryFormat::Lines => output::print(&(serde_json::to_string(&line)? + "\n")),
+            HistoryFormat::Table => self.show(&line),
         }
         Ok(())
     }
 
-    fn show(&mut self, line: &Line) {
-        if let Line::Event(event) = line {
+    fn show(&mut self, line: &ResultLine) {
+        if let ResultLine::Event(event) = line {
             self.reasons.extend(event.reason.clone());
             if self.reasons.len() > MAX_REASONS {
                 self.reasons.pop_last();
             }
         }
-        self.reach = reach(line);
+        self.reach = format_coverage(line);
         if self.with_values {
-            output::print(&with_all_values(line));
+            output::print(&format_patch(line));
             return;
         }
         self.rows.extend(row(line));
-        if self.rows.len() >= MAX_ROWS {
+        if self.rows.len() >= ROWS_PER_BATCH {
             self.print_rows();
         }
     }
@@ -102,10 +104,10 @@ impl LogPrinter {
     /// Flushes the remaining output and returns the exit code.
     fn finish(mut self) -> u8 {
         match self.format {
-            LogFormat::Json if self.has_printed => output::print("\n]\n"),
-            LogFormat::Json => output::print("[]\n"),
-            LogFormat::Lines => {}
-            LogFormat::Table => {
+            HistoryFormat::Json if self.has_printed => output::print("\n]\n"),
+            HistoryFormat::Json => output::print("[]\n"),
+            HistoryFormat::Lines => {}
+            HistoryFormat::Table => {
                 if !self.rows.is_empty() {
                     self.print_rows();
                 } else if !self.has_printed && !self.with_values {
@@ -120,20 +122,20 @@ impl LogPrinter {
                 output::print(&self.reach);
             }
         }
-        exit_code::DONE
+        exit_code::SUCCESS
     }
 }
 
-fn time_of(event: &Event) -> String {
+fn format_time(event: &ObjectChangeEvent) -> String {
     match event.at {
-        Some(at) if event.is_exact => local(at),
-        Some(at) => format!("before {}", local(at)),
+        Some(at) if event.is_exact => format_local(at),
+        Some(at) => format!("before {}", format_local(at)),
         None => "?".into(),
     }
 }
 
 /// Returns display text for [`Event::what`], whose values are part of the JSON and `lines` formats.
-fn what_of(event: &Event) -> &str {
+fn describe_change(event: &ObjectChangeEvent) -> &str {
     match event.what.as_str() {
         "changed, and is unreadable" => "changed (unreadable)",
         "changed, from an unknown state" => "changed (previous state unknown)",
@@ -141,41 +143,41 @@ fn what_of(event: &Event) -> &str {
     }
 }
 
-fn by(event: &Event) -> String {
+fn format_writer(event: &ObjectChangeEvent) -> String {
     event
         .by
         .as_deref()
         .map_or_else(|| "-".into(), output::one_line)
 }
 
-fn row(line: &Line) -> Option<[String; 4]> {
+fn row(line: &ResultLine) -> Option<[String; 4]> {
     match line {
-        Line::Event(event) => {
+        ResultLine::Event(event) => {
             let fields: Vec<_> = event
                 .fields
                 .iter()
                 .map(|change| change.field.as_str())
                 .collect();
             let what = match fields.is_empty() {
-                true => what_of(event).to_string(),
+                true => describe_change(event).to_string(),
                 false => fields.join(", "),
             };
             Some([
-                time_of(event),
-                by(event),
+                format_time(event),
+                format_writer(event),
                 output::one_line(&display_name(&event.name)),
-                output::one_line(&cut(&what)),
+                output::one_line(&truncate_cell(&what)),
             ])
         }
-        Line::Gap { from, to, ended } => Some([
-            local(*to),
+        ResultLine::Gap { from, to, ended } => Some([
+            format_local(*to),
             "-".into(),
             "-".into(),
             match ended {
-                Some(life) => other_life(life),
+                Some(life) => describe_reset(life),
                 None => format!(
                     "gap in the change log: changes since {} are missing",
-                    local(*from)
+                    format_local(*from)
                 ),
             },
         ]),
@@ -183,7 +185,7 @@ fn row(line: &Line) -> Option<[String; 4]> {
     }
 }
 
-fn other_life(ended: &str) -> String {
+fn describe_reset(ended: &str) -> String {
     format!(
         "etcd was reset or restored (earlier history: {})",
         output::one_line(ended)
@@ -191,14 +193,14 @@ fn other_life(ended: &str) -> String {
 }
 
 /// Formats the footer that states which time range is covered.
-fn reach(line: &Line) -> String {
+fn format_coverage(line: &ResultLine) -> String {
     match line {
-        Line::Reach {
+        ResultLine::Reach {
             since,
             until,
             left_out,
         } => {
-            let (since, until) = (local(*since), local(*until));
+            let (since, until) = (format_local(*since), format_local(*until));
             match left_out {
                 0 => format!("Showing all changes from {since} to {until}\n"),
                 more => format!(
@@ -211,25 +213,29 @@ fn reach(line: &Line) -> String {
     }
 }
 
-fn with_all_values(line: &Line) -> String {
+fn format_patch(line: &ResultLine) -> String {
     let mut text = String::new();
     match line {
-        Line::Event(event) => {
+        ResultLine::Event(event) => {
             let name = output::one_line(&display_name(&event.name));
-            let what = output::one_line(what_of(event));
-            text += &format!("{}  {}  {name}  {what}\n", time_of(event), by(event));
+            let what = output::one_line(describe_change(event));
+            text += &format!(
+                "{}  {}  {name}  {what}\n",
+                format_time(event),
+                format_writer(event)
+            );
             for change in &event.fields {
                 text += &format!("  {}\n", output::one_line(&change.field));
                 for (sign, value) in [("-", &change.from), ("+", &change.to)] {
-                    text += &shown(sign, value.as_ref());
+                    text += &format_patch_value(sign, value.as_ref());
                 }
             }
             text.push('\n');
         }
-        Line::Gap { from, to, ended } => {
-            let (from, to) = (local(*from), local(*to));
+        ResultLine::Gap { from, to, ended } => {
+            let (from, to) = (format_local(*from), format_local(*to));
             text += &match ended {
-                Some(life) => format!("{to}  {}\n\n", other_life(life)),
+                Some(life) => format!("{to}  {}\n\n", describe_reset(life)),
                 None => format!(
                     "Gap in the change log: changes from {from} to {to} were not recorded\n\n"
                 ),
@@ -241,7 +247,7 @@ fn with_all_values(line: &Line) -> String {
 }
 
 /// Formats a value with `sign` before each line.
-fn shown(sign: &str, value: Option<&Value>) -> String {
+fn format_patch_value(sign: &str, value: Option<&Value>) -> String {
     let text = match value {
         None => return String::new(),
         Some(Value::String(text)) => text.clone(),
@@ -256,8 +262,8 @@ fn shown(sign: &str, value: Option<&Value>) -> String {
     }
 }
 
-fn cut(text: &str) -> String {
-    match text.char_indices().nth(MAX_SHOWN) {
+fn truncate_cell(text: &str) -> String {
+    match text.char_indices().nth(MAX_CELL_CHARS) {
         Some((end, _)) => format!("{}…", text.get(..end).unwrap_or_default()),
         None => text.into(),
     }

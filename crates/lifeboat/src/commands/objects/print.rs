@@ -9,11 +9,13 @@ use clap::ValueEnum;
 use clap::builder::{EnumValueParser, PossibleValue, TypedValueParser};
 use jiff::{SpanRound, Timestamp, Unit};
 #[cfg(feature = "kubernetes")]
-use kubernetes_objects::jsonpath::Template;
+use kubernetes_objects::jsonpath::JsonPathTemplate;
 use kubernetes_objects::last_writer;
-use object_restore::plan::without_old_life;
-use queries::line::{Line, display_name, earlier_state, incomplete, unknown_state};
-use queries::{GetQuery, History, OnWarning, Sink};
+use object_restore::plan::strip_server_fields;
+use queries::line::{
+    ResultLine, display_name, earlier_state_warning, incomplete_message, unknown_state_message,
+};
+use queries::{ClusterHistory, GetQuery, LineSink, WarningHandler};
 use serde_json::Value;
 #[cfg(feature = "kubernetes")]
 use serde_json::json;
@@ -22,11 +24,11 @@ use std::io::{IsTerminal, Write};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use text::escape::printable;
-use text::time::local;
+use text::time::format_local;
 
 /// Flags that control how objects are printed.
 #[derive(Debug, Clone, clap::Args)]
-pub(crate) struct ShowArgs {
+pub(crate) struct ObjectOutputArgs {
     /// Output format. Also accepts `jsonpath=TEMPLATE`, as in `kubectl get`
     #[arg(short, long, value_parser = FormatParser, default_value = "table")]
     pub(super) output: ObjectFormat,
@@ -51,7 +53,7 @@ pub(crate) enum ObjectFormat {
     Lines,
     #[cfg(feature = "kubernetes")]
     #[value(skip)]
-    Jsonpath(Template),
+    Jsonpath(JsonPathTemplate),
 }
 
 /// Parses an output format, including `jsonpath=TEMPLATE`.
@@ -76,7 +78,7 @@ impl TypedValueParser for FormatParser {
                 let text = format!("invalid --output template: {problem}\n");
                 clap::Error::raw(clap::error::ErrorKind::ValueValidation, text).with_cmd(command)
             };
-            let template = Template::parse(template).map_err(wrong)?;
+            let template = JsonPathTemplate::parse(template).map_err(wrong)?;
             return Ok(ObjectFormat::Jsonpath(template));
         }
         EnumValueParser::<ObjectFormat>::new().parse_ref(command, arg, value)
@@ -93,10 +95,10 @@ impl TypedValueParser for FormatParser {
 const MAX_TEMPLATE_BYTES: usize = 256 << 20;
 
 /// Rows are printed in batches of this size so that their columns align.
-const ROWS: usize = 500;
+const ROWS_PER_BATCH: usize = 500;
 
 /// Prints objects as they arrive.
-struct Printer {
+struct ObjectPrinter {
     format: ObjectFormat,
     is_clean: bool,
     /// Set if the user named a single object, which is not wrapped in a list.
@@ -112,17 +114,17 @@ struct Printer {
     exit_code: u8,
 }
 
-fn text<'v>(object: &'v Value, pointer: &str) -> &'v str {
+fn string_at<'v>(object: &'v Value, pointer: &str) -> &'v str {
     let value = object.pointer(pointer);
     value.and_then(Value::as_str).unwrap_or_default()
 }
 
 /// Returns the name in kubectl's form, such as `deployment.apps/web`.
 fn full_name(object: &Value) -> String {
-    let group = text(object, "/apiVersion").split_once('/');
+    let group = string_at(object, "/apiVersion").split_once('/');
     let group = group.map_or_else(String::new, |(group, _)| format!(".{group}"));
-    let kind = text(object, "/kind").to_lowercase();
-    format!("{kind}{group}/{}", text(object, "/metadata/name"))
+    let kind = string_at(object, "/kind").to_lowercase();
+    format!("{kind}{group}/{}", string_at(object, "/metadata/name"))
 }
 
 /// Formats an age with at most two units, such as `5d` or `3h20m`.
@@ -144,14 +146,14 @@ fn age(from: Timestamp, to: Timestamp) -> String {
 }
 
 /// Returns a handler that prints query warnings to standard error.
-pub(crate) fn warnings() -> OnWarning {
+pub(crate) fn warning_printer() -> WarningHandler {
     Arc::new(|warning| output::note(&warning.to_string()))
 }
 
 /// Passes the results of a query to `print`, and stops the query if printing fails.
 pub(super) fn stream<E: Into<anyhow::Error>>(
-    query: impl FnOnce(Sink<'_>) -> Result<(), E>,
-    mut print: impl FnMut(Line) -> anyhow::Result<ControlFlow<()>>,
+    query: impl FnOnce(LineSink<'_>) -> Result<(), E>,
+    mut print: impl FnMut(ResultLine) -> anyhow::Result<ControlFlow<()>>,
 ) -> anyhow::Result<()> {
     let mut printed = Ok(());
     let result = query(&mut |line| {
@@ -165,19 +167,22 @@ pub(super) fn stream<E: Into<anyhow::Error>>(
 
 /// Prints the objects that a query finds, and returns the exit code.
 pub(super) fn objects(
-    history: &impl History,
+    history: &impl ClusterHistory,
     query: &GetQuery,
-    show: ShowArgs,
+    show: ObjectOutputArgs,
     is_one: bool,
 ) -> anyhow::Result<u8> {
-    let mut printer = Printer::new(show, is_one);
-    stream(|sink| history.get(query, sink), |line| printer.take(line))?;
+    let mut printer = ObjectPrinter::new(show, is_one);
+    stream(
+        |sink| history.get(query, sink),
+        |line| printer.print_line(line),
+    )?;
     printer.finish()
 }
 
-impl Printer {
-    fn new(show: ShowArgs, is_one: bool) -> Self {
-        Printer {
+impl ObjectPrinter {
+    fn new(show: ObjectOutputArgs, is_one: bool) -> Self {
+        ObjectPrinter {
             format: show.output,
             is_clean: show.clean,
             #[cfg(feature = "kubernetes")]
@@ -188,16 +193,16 @@ impl Printer {
             at: None,
             rows: Vec::new(),
             printed: 0,
-            exit_code: exit_code::DONE,
+            exit_code: exit_code::SUCCESS,
         }
     }
 
-    fn take(&mut self, line: Line) -> anyhow::Result<ControlFlow<()>> {
+    fn print_line(&mut self, line: ResultLine) -> anyhow::Result<ControlFlow<()>> {
         if self.format == ObjectFormat::Lines {
             return write(&(serde_json::to_string(&line)? + "\n"));
         }
         match line {
-            Line::AsOf {
+            ResultLine::AsOf {
                 revision,
                 at,
                 life,
@@ -206,7 +211,7 @@ impl Printer {
             } => {
                 self.at = at;
                 if let Some(why) = unrecorded {
-                    output::note(&earlier_state(&why));
+                    output::note(&earlier_state_warning(&why));
                 }
                 if let Some(life) = life {
                     output::note(&format!(
@@ -215,16 +220,16 @@ impl Printer {
                     ));
                 }
                 if let Some(at) = at {
-                    output::note(&format!("as of {} (revision {revision})", local(at)));
+                    output::note(&format!("as of {} (revision {revision})", format_local(at)));
                 }
             }
-            Line::Object {
+            ResultLine::Object {
                 revision,
                 mut object,
                 unknown,
             } => {
                 if self.is_clean {
-                    without_old_life(&mut object);
+                    strip_server_fields(&mut object);
                 }
                 for field in unknown {
                     output::note(&format!(
@@ -236,32 +241,32 @@ impl Printer {
                         field.content
                     ));
                 }
-                return self.object(object, revision);
+                return self.print_object(object, revision);
             }
-            Line::Unreadable { name, reason } => {
-                self.exit_code = exit_code::FAILED;
+            ResultLine::Unreadable { name, reason } => {
+                self.exit_code = exit_code::FAILURE;
                 let name = display_name(&name);
                 output::error(&format!("cannot show {name}: {reason}"));
             }
-            Line::Unsure { names, count } => {
-                self.exit_code = exit_code::FAILED;
-                output::error(&unknown_state(&names, count));
+            ResultLine::Unsure { names, count } => {
+                self.exit_code = exit_code::FAILURE;
+                output::error(&unknown_state_message(&names, count));
             }
-            Line::Incomplete { of } => {
-                self.exit_code = exit_code::FAILED;
-                output::error(&incomplete(&of));
+            ResultLine::Incomplete { of } => {
+                self.exit_code = exit_code::FAILURE;
+                output::error(&incomplete_message(&of));
             }
             // Only other queries produce these.
-            Line::Event(_)
-            | Line::Gap { .. }
-            | Line::Reach { .. }
-            | Line::Top(_)
-            | Line::UpgradeCheck(_) => {}
+            ResultLine::Event(_)
+            | ResultLine::Gap { .. }
+            | ResultLine::Reach { .. }
+            | ResultLine::Top(_)
+            | ResultLine::UpgradeCheck(_) => {}
         }
         Ok(ControlFlow::Continue(()))
     }
 
-    fn object(&mut self, object: Value, revision: i64) -> anyhow::Result<ControlFlow<()>> {
+    fn print_object(&mut self, object: Value, revision: i64) -> anyhow::Result<ControlFlow<()>> {
         let is_first = self.printed == 0;
         self.printed += 1;
         #[cfg(feature = "kubernetes")]
@@ -287,7 +292,7 @@ impl Printer {
                     }
                     (false, false) => as_item(&yaml),
                 };
-                write(&for_reader(text))
+                write(&escape_if_terminal(text))
             }
             ObjectFormat::Json => {
                 let json = output::json(object)?;
@@ -303,10 +308,12 @@ impl Printer {
                 })
             }
             ObjectFormat::Table | ObjectFormat::Wide => {
-                let created = text(object, "/metadata/creationTimestamp").parse().ok();
+                let created = string_at(object, "/metadata/creationTimestamp")
+                    .parse()
+                    .ok();
                 let writer = last_writer(object);
                 let dash = || "-".to_string();
-                let namespace = text(object, "/metadata/namespace");
+                let namespace = string_at(object, "/metadata/namespace");
                 self.rows.push([
                     Some(namespace)
                         .filter(|name| !name.is_empty())
@@ -315,20 +322,20 @@ impl Printer {
                     created
                         .zip(self.at)
                         .map_or_else(dash, |(from, to)| age(from, to)),
-                    writer.map_or_else(dash, |(_, time)| local(time)),
+                    writer.map_or_else(dash, |(_, time)| format_local(time)),
                     writer.map_or_else(dash, |(by, _)| output::one_line(by)),
                     revision.to_string(),
                 ]);
-                match self.rows.len() < ROWS {
+                match self.rows.len() < ROWS_PER_BATCH {
                     true => Ok(ControlFlow::Continue(())),
-                    false => self.table(),
+                    false => self.flush_table(),
                 }
             }
             _ => Ok(ControlFlow::Continue(())),
         }
     }
 
-    fn table(&mut self) -> anyhow::Result<ControlFlow<()>> {
+    fn flush_table(&mut self) -> anyhow::Result<ControlFlow<()>> {
         let columns = match self.format {
             ObjectFormat::Wide => 6,
             _ => 4,
@@ -351,10 +358,10 @@ impl Printer {
                         json!({"apiVersion": "v1", "kind": "List", "items": self.items})
                     }
                 };
-                let _ = write(&for_reader(template.render(&all)))?;
+                let _ = write(&escape_if_terminal(template.render(&all)))?;
             }
             ObjectFormat::Table | ObjectFormat::Wide if !self.rows.is_empty() => {
-                let _ = self.table()?;
+                let _ = self.flush_table()?;
             }
             ObjectFormat::Json if !self.is_one => {
                 let _ = write(match self.printed {
@@ -368,12 +375,12 @@ impl Printer {
             _ => {}
         }
         if self.printed == 0
-            && self.exit_code == exit_code::DONE
+            && self.exit_code == exit_code::SUCCESS
             && self.format != ObjectFormat::Lines
         {
             output::note("no objects found");
             if self.is_one {
-                return Ok(exit_code::FAILED);
+                return Ok(exit_code::FAILURE);
             }
         }
         Ok(self.exit_code)
@@ -382,7 +389,7 @@ impl Printer {
 
 /// Escapes control characters for a terminal, which would interpret them. Redirected output must
 /// remain unchanged.
-pub(crate) fn for_reader(text: String) -> String {
+pub(crate) fn escape_if_terminal(text: String) -> String {
     match std::io::stdout().is_terminal() {
         true => printable(&text),
         false => text,

@@ -1,20 +1,20 @@
 //! Implements `etcd-lifeboat top`, which shows what uses space in etcd and who writes it.
 
-use super::log_table::LogFormat;
-use super::which::PrefixArgs;
+use super::log_table::HistoryFormat;
+use super::which::EtcdPrefixArgs;
 use crate::cli::exit_code;
 use crate::cli::output;
 use jiff::Timestamp;
 use kubernetes_objects::kubectl_name;
-use policy::quota::usage::{fullness, warning};
-use queries::History;
-use queries::line::{Fill, Line, Top, Used};
+use policy::quota::usage::{describe_usage, quota_warning};
+use queries::ClusterHistory;
+use queries::line::{DatabaseUsage, ResourceUsage, ResultLine, TopReport};
 use queries::local::LocalHistory;
 use repository::directory::{DEFAULT_ROOT, Repository};
 use std::path::PathBuf;
-use text::time::local;
+use text::time::format_local;
 
-const SHOWN: usize = 30;
+const MAX_ROWS: usize = 30;
 
 /// Show which resources use the most space in etcd and who writes them
 ///
@@ -31,41 +31,44 @@ pub(crate) struct Args {
     backup_path: PathBuf,
     /// Output format
     #[arg(short, long, value_enum, default_value = "table")]
-    output: LogFormat,
+    output: HistoryFormat,
     #[command(flatten)]
-    prefix: PrefixArgs,
+    prefix: EtcdPrefixArgs,
 }
 
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
-    let repository = Repository::open_own(&args.backup_path)?;
+    let repository = Repository::open_as_owner(&args.backup_path)?;
     print(read(repository, &args.prefix)?, args.output)
 }
 
-pub(super) fn print(top: Top, format: LogFormat) -> anyhow::Result<u8> {
+pub(super) fn print(top: TopReport, format: HistoryFormat) -> anyhow::Result<u8> {
     output::print(&match format {
-        LogFormat::Json => output::json(&top)?,
-        LogFormat::Table => table(&top),
-        LogFormat::Lines => serde_json::to_string(&Line::Top(top))? + "\n",
+        HistoryFormat::Json => output::json(&top)?,
+        HistoryFormat::Table => table(&top),
+        HistoryFormat::Lines => serde_json::to_string(&ResultLine::Top(top))? + "\n",
     });
-    Ok(exit_code::DONE)
+    Ok(exit_code::SUCCESS)
 }
 
 /// Runs the query once no other heavy command is running beside the server.
-pub(crate) fn read(repository: Repository, prefix: &PrefixArgs) -> anyhow::Result<Top> {
-    let history =
-        LocalHistory::from_directory(repository, prefix.options(), super::print::warnings());
+pub(crate) fn read(repository: Repository, prefix: &EtcdPrefixArgs) -> anyhow::Result<TopReport> {
+    let history = LocalHistory::from_directory(
+        repository,
+        prefix.options(),
+        super::print::warning_printer(),
+    );
     history.catch_up(None);
-    let _turn = crate::memory::take_turn()?;
+    let _turn = crate::memory::acquire_permit()?;
     Ok(history.top()?)
 }
 
-fn table(top: &Top) -> String {
+fn table(top: &TopReport) -> String {
     let or_dash =
         |text: &Option<String>| text.as_deref().map_or_else(|| "-".into(), output::one_line);
     // Most clusters do not share their etcd, so the prefix column is usually omitted.
     let has_prefixes = top.all.iter().any(|used| used.etcd_prefix.is_some());
     let skipped = usize::from(!has_prefixes);
-    let rows = top.all.iter().take(SHOWN).map(|used| {
+    let rows = top.all.iter().take(MAX_ROWS).map(|used| {
         let row = [
             or_dash(&used.etcd_prefix),
             output::one_line(&kubectl_name(&used.resource)),
@@ -89,21 +92,21 @@ fn table(top: &Top) -> String {
         "TOP WRITER",
     ];
     let mut text = output::table(header.into_iter().skip(skipped), rows);
-    let sum = |bytes: fn(&Used) -> u64| output::bytes(top.all.iter().map(bytes).sum());
+    let sum = |bytes: fn(&ResourceUsage) -> u64| output::bytes(top.all.iter().map(bytes).sum());
     text += &format!(
         "Total object size: {}. Data written from {} to {}: {}\n",
         sum(|used| used.bytes),
-        local(top.since),
-        local(top.until),
+        format_local(top.since),
+        format_local(top.until),
         sum(|used| used.changed_bytes)
     );
     text + &top.database.as_ref().map(database_text).unwrap_or_default()
 }
 
-fn database_text(fill: &Fill) -> String {
-    let mut text = fullness(fill.bytes, fill.space.as_ref());
+fn database_text(fill: &DatabaseUsage) -> String {
+    let mut text = describe_usage(fill.bytes, fill.space.as_ref());
     if let Some(growth) = &fill.growth {
-        let since = local(growth.since);
+        let since = format_local(growth.since);
         text += &match growth.bytes_per_day {
             0 => format!(". The database has not grown since {since}"),
             bytes => format!(
@@ -113,7 +116,7 @@ fn database_text(fill: &Fill) -> String {
         };
     }
     text += ".\n";
-    if let Some(warning) = warning(fill.bytes, fill.space.as_ref(), Timestamp::now()) {
+    if let Some(warning) = quota_warning(fill.bytes, fill.space.as_ref(), Timestamp::now()) {
         text += &format!("{warning}.\n");
     }
     text

@@ -1,16 +1,16 @@
 //! Implements `etcd-lifeboat upgrade-check`, which finds blockers for the next upgrade.
 
-use super::print::warnings;
+use super::print::warning_printer;
 use super::upgrade_text;
-use super::which::PlaceArgs;
+use super::which::HistorySourceArgs;
 use crate::cli::exit_code;
 use crate::cli::output;
-use queries::History;
-use queries::line::Line;
-use queries::local::{LocalHistory, LocalOptions, check_upgrade};
+use queries::ClusterHistory;
+use queries::line::ResultLine;
+use queries::local::{LocalHistory, LocalHistoryOptions, check_upgrade};
 use repository::directory::Repository;
 use std::path::Path;
-use upgrade_check::{Answer, Version};
+use upgrade_check::{KubernetesVersion, UpgradeReport};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum UpgradeFormat {
@@ -24,11 +24,11 @@ pub(crate) enum UpgradeFormat {
 }
 
 #[derive(Debug, Clone, clap::Args)]
-pub(crate) struct ToArgs {
+pub(crate) struct TargetVersionArgs {
     /// Kubernetes version to upgrade to. Use your distribution's format, such as 1.38,
     /// v1.33.11+rke2r1, or 4.21 for OpenShift [default: the next minor release]
     #[arg(long, value_name = "VERSION")]
-    pub(crate) to: Option<Version>,
+    pub(crate) to: Option<KubernetesVersion>,
 }
 
 /// Check the cluster for problems that would break its next upgrade
@@ -45,12 +45,12 @@ Examples:
 Exit codes: 0 no blockers, 1 blockers found or result unknown, 2 usage error.")]
 pub(crate) struct Args {
     #[command(flatten)]
-    to: ToArgs,
+    to: TargetVersionArgs,
     /// Output format
     #[arg(short, long, value_enum, default_value = "text")]
     output: UpgradeFormat,
     #[command(flatten)]
-    place: PlaceArgs,
+    place: HistorySourceArgs,
 }
 
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
@@ -59,22 +59,26 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
 }
 
 /// Checks the next upgrade against this node's backups.
-pub(crate) fn of_node(backup_path: &Path) -> anyhow::Result<Answer> {
-    let repository = Repository::open_own(backup_path)?;
-    let history = LocalHistory::from_directory(repository, LocalOptions::default(), warnings());
+pub(crate) fn check_local_backups(backup_path: &Path) -> anyhow::Result<UpgradeReport> {
+    let repository = Repository::open_as_owner(backup_path)?;
+    let history = LocalHistory::from_directory(
+        repository,
+        LocalHistoryOptions::default(),
+        warning_printer(),
+    );
     Ok(check_upgrade(&history, None)?)
 }
 
-pub(super) fn print(answer: Answer, format: UpgradeFormat) -> anyhow::Result<u8> {
-    let code = match answer.is_free() {
-        true => exit_code::DONE,
-        false => exit_code::FAILED,
+pub(super) fn print(answer: UpgradeReport, format: UpgradeFormat) -> anyhow::Result<u8> {
+    let code = match answer.is_unblocked() {
+        true => exit_code::SUCCESS,
+        false => exit_code::FAILURE,
     };
     output::print(&match format {
-        UpgradeFormat::Text => upgrade_text::text(&answer),
+        UpgradeFormat::Text => upgrade_text::render_report(&answer),
         UpgradeFormat::Json => output::json(&answer)?,
         UpgradeFormat::Lines => {
-            serde_json::to_string(&Line::UpgradeCheck(Box::new(answer)))? + "\n"
+            serde_json::to_string(&ResultLine::UpgradeCheck(Box::new(answer)))? + "\n"
         }
     });
     Ok(code)

@@ -2,10 +2,10 @@
 
 use crate::cli::output::one_line;
 use std::fmt::Write;
-use text::time::local;
-use upgrade_check::{Answer, Breaks, Certainty, Finding};
+use text::time::format_local;
+use upgrade_check::{Certainty, FailurePhase, UpgradeFinding, UpgradeReport};
 
-pub(super) fn text(answer: &Answer) -> String {
+pub(super) fn render_report(answer: &UpgradeReport) -> String {
     let etcd = match (&answer.etcd, &answer.next_etcd) {
         (Some(from), Some(to)) if from.starts_with(&format!("{to}.")) => {
             format!(" (etcd remains at {})", one_line(to))
@@ -23,11 +23,11 @@ pub(super) fn text(answer: &Answer) -> String {
         one_line(&answer.from),
         one_line(&answer.to),
         one_line(&answer.nodes.join(", ")),
-        local(answer.at),
+        format_local(answer.at),
         summary(answer),
     );
     for (number, finding) in (1..).zip(&answer.findings) {
-        add(&mut text, number, finding);
+        append_finding(&mut text, number, finding);
     }
     if !answer.not_checked.is_empty() {
         text += "\nNot checked:\n";
@@ -38,8 +38,8 @@ pub(super) fn text(answer: &Answer) -> String {
     text
 }
 
-fn summary(answer: &Answer) -> String {
-    let blocking = answer.blocking();
+fn summary(answer: &UpgradeReport) -> String {
+    let blocking = answer.blocking_count();
     let others = match answer.findings.len() - blocking {
         0 => String::new(),
         1 => " 1 non-blocking finding needs review.".into(),
@@ -57,12 +57,12 @@ fn summary(answer: &Answer) -> String {
     }
 }
 
-fn add(text: &mut String, number: usize, finding: &Finding) {
+fn append_finding(text: &mut String, number: usize, finding: &UpgradeFinding) {
     let when = match finding.breaks {
-        Breaks::Before => "now or soon, even without an upgrade",
-        Breaks::During => "during the upgrade",
-        Breaks::After => "after the upgrade",
-        Breaks::Unknown => "at an unknown time",
+        FailurePhase::Before => "now or soon, even without an upgrade",
+        FailurePhase::During => "during the upgrade",
+        FailurePhase::After => "after the upgrade",
+        FailurePhase::Unknown => "at an unknown time",
     };
     let certainty = match finding.certainty {
         Certainty::Certain => "certain",

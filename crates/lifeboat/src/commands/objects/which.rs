@@ -1,13 +1,13 @@
 //! Defines the flags that select objects (as in `kubectl get`), a point in time and a source.
 
-use super::print::warnings;
+use super::print::warning_printer;
 use crate::cli::output;
-use crate::cli::source::{Source, SourceArgs};
+use crate::cli::source::{ResolvedSource, SourceArgs};
 use jiff::{Timestamp, Zoned};
 use kubernetes_objects::Selector;
-use kubernetes_objects::selection::named;
-use policy::point_in_time::moment;
-use queries::local::{LocalHistory, LocalOptions};
+use kubernetes_objects::selection::parse_resource_args;
+use policy::point_in_time::parse_time;
+use queries::local::{LocalHistory, LocalHistoryOptions};
 use queries::{BEFORE_DELETION, ObjectSelector, PointInTime};
 use repository::directory::{DEFAULT_ROOT, Repository};
 use std::ffi::OsString;
@@ -16,7 +16,7 @@ use std::path::PathBuf;
 pub(super) const DEFAULT_NAMESPACE: &str = "default";
 
 #[derive(Debug, Clone, clap::Args)]
-pub(crate) struct WhichArgs {
+pub(crate) struct ObjectSelectorArgs {
     /// Objects to select, as in `kubectl get`: "deployments,services", "configmap web" or
     /// "configmap/web". Use `all` for every resource type
     #[arg(value_name = "KIND[/NAME]", required = true)]
@@ -32,8 +32,8 @@ pub(crate) struct WhichArgs {
     pub(crate) selector: Option<Selector>,
 }
 
-impl WhichArgs {
-    pub(crate) fn objects(&self, default_namespace: &str) -> ObjectSelector {
+impl ObjectSelectorArgs {
+    pub(crate) fn to_selector(&self, default_namespace: &str) -> ObjectSelector {
         let namespace = self.namespace.as_deref().unwrap_or(default_namespace);
         ObjectSelector {
             what: self.what.clone(),
@@ -43,14 +43,14 @@ impl WhichArgs {
     }
 
     /// Returns whether exactly one object is selected by name.
-    pub(crate) fn is_one(&self) -> bool {
-        let named = named(&self.what).unwrap_or_default();
+    pub(crate) fn is_single_object(&self) -> bool {
+        let named = parse_resource_args(&self.what).unwrap_or_default();
         named.len() == 1 && named.iter().all(|one| one.name.is_some())
     }
 }
 
 #[derive(Debug, Clone, Default, clap::Args)]
-pub(crate) struct WhenArgs {
+pub(crate) struct PointInTimeArgs {
     /// Point in time to read from. Accepts values such as 1h (one hour ago), yesterday, "yesterday
     /// 22:00", "2026-12-20 22:00" or 2026-12-20T22:00:00Z. Use before-deletion for the state just
     /// before an object was deleted [default: the most recent known state]
@@ -61,11 +61,11 @@ pub(crate) struct WhenArgs {
     pub(crate) at_revision: Option<i64>,
 }
 
-impl WhenArgs {
+impl PointInTimeArgs {
     pub(crate) fn point_in_time(&self) -> anyhow::Result<PointInTime> {
         Ok(match (self.at.as_deref(), self.at_revision) {
             (Some(BEFORE_DELETION), _) => PointInTime::BeforeDeletion,
-            (Some(text), _) => PointInTime::Time(moment(text, &Zoned::now())?),
+            (Some(text), _) => PointInTime::Time(parse_time(text, &Zoned::now())?),
             (None, Some(revision)) => PointInTime::Revision(revision),
             (None, None) => PointInTime::Newest,
         })
@@ -73,20 +73,22 @@ impl WhenArgs {
 }
 
 pub(super) fn parse_time(text: Option<&str>) -> anyhow::Result<Option<Timestamp>> {
-    Ok(text.map(|text| moment(text, &Zoned::now())).transpose()?)
+    Ok(text
+        .map(|text| parse_time(text, &Zoned::now()))
+        .transpose()?)
 }
 
 #[derive(Debug, Clone, Default, clap::Args)]
-pub(crate) struct PrefixArgs {
+pub(crate) struct EtcdPrefixArgs {
     /// Key prefix to read when several API servers share one etcd cluster. Must match the API
     /// server's --etcd-prefix [default: auto-detected, or /registry]
     #[arg(long, value_name = "PREFIX")]
     etcd_prefix: Option<String>,
 }
 
-impl PrefixArgs {
-    pub(super) fn options(&self) -> LocalOptions {
-        LocalOptions {
+impl EtcdPrefixArgs {
+    pub(super) fn options(&self) -> LocalHistoryOptions {
+        LocalHistoryOptions {
             etcd_prefix: self.etcd_prefix.clone(),
             encryption_config: None,
         }
@@ -95,7 +97,7 @@ impl PrefixArgs {
 
 /// The backups or snapshot that a command on a node reads from.
 #[derive(Debug, Clone, clap::Args)]
-pub(crate) struct PlaceArgs {
+pub(crate) struct HistorySourceArgs {
     /// Read from a single backup or snapshot. Accepts a backup name or path, `latest`, any etcd
     /// snapshot file, or an off-site URL
     #[arg(long, value_name = "SOURCE")]
@@ -108,31 +110,32 @@ pub(crate) struct PlaceArgs {
     #[arg(long, value_name = "FILE")]
     pub(crate) encryption_config: Option<PathBuf>,
     #[command(flatten)]
-    pub(crate) prefix: PrefixArgs,
+    pub(crate) prefix: EtcdPrefixArgs,
     #[command(flatten)]
     pub(crate) source: SourceArgs,
 }
 
-impl PlaceArgs {
-    /// Opens the history. A downloaded backup is removed when the returned `Source` is dropped.
-    pub(super) fn open(&self) -> anyhow::Result<(LocalHistory, Option<Source>)> {
-        let options = LocalOptions {
+impl HistorySourceArgs {
+    /// Opens the history. A downloaded backup is removed when the returned `ResolvedSource` is dropped.
+    pub(super) fn open(&self) -> anyhow::Result<(LocalHistory, Option<ResolvedSource>)> {
+        let options = LocalHistoryOptions {
             encryption_config: self.encryption_config.clone(),
             ..self.prefix.options()
         };
         let Some(from) = &self.from else {
-            let repository = Repository::open_own(&self.backup_path)?;
+            let repository = Repository::open_as_owner(&self.backup_path)?;
             return Ok((
-                LocalHistory::from_directory(repository, options, warnings()),
+                LocalHistory::from_directory(repository, options, warning_printer()),
                 None,
             ));
         };
         let scratch = std::env::temp_dir();
-        let source = self.source.find(from, &self.backup_path, &scratch)?;
+        let source = self.source.resolve(from, &self.backup_path, &scratch)?;
         if let Some(latest) = &source.chosen.latest {
             output::note(&latest.reason);
         }
-        let history = LocalHistory::from_snapshot(source.chosen.path.clone(), options, warnings());
+        let history =
+            LocalHistory::from_snapshot(source.chosen.path.clone(), options, warning_printer());
         Ok((history, Some(source)))
     }
 }

@@ -1,7 +1,7 @@
 //! Defines the arguments that name an off-site destination and filter its backups.
 
 use jiff::Timestamp;
-use offsite::catalog::filter::Whose;
+use offsite::catalog::filter::OffsiteFilter;
 use offsite::store::{Store, StoreSettings, StoreUrl};
 use std::path::PathBuf;
 
@@ -46,8 +46,8 @@ pub(super) struct FilterArgs {
 }
 
 impl FilterArgs {
-    pub(super) fn whose(&self) -> Whose<'_> {
-        Whose {
+    pub(super) fn to_filter(&self) -> OffsiteFilter<'_> {
+        OffsiteFilter {
             node: self.node.as_deref(),
             cluster: self.cluster,
         }
@@ -55,6 +55,6 @@ impl FilterArgs {
 }
 
 /// Formats a time in UTC, to the minute.
-pub(super) fn shown(time: Timestamp) -> String {
+pub(super) fn format_utc(time: Timestamp) -> String {
     time.strftime("%Y-%m-%d %H:%M").to_string()
 }

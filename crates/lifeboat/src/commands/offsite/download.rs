@@ -10,7 +10,7 @@ use disk::durable_file;
 use jiff::{Timestamp, Zoned};
 use offsite::encryption::Identities;
 use offsite::select::request::{BackupRequest, DownloadOptions};
-use policy::point_in_time::moment;
+use policy::point_in_time::parse_time;
 use repository::directory::Repository;
 use restore::LATEST;
 use std::path::{Path, PathBuf};
@@ -35,7 +35,7 @@ pub(super) struct Args {
     which: FilterArgs,
     /// Ignore backups taken after this time. Accepts values such as 1h (one hour ago), "yesterday
     /// 22:00" or 2026-11-22T03:15:00Z
-    #[arg(long, value_name = "TIME", value_parser = |text: &str| moment(text, &Zoned::now()))]
+    #[arg(long, value_name = "TIME", value_parser = |text: &str| parse_time(text, &Zoned::now()))]
     not_after: Option<Timestamp>,
     /// Private key file for decrypting the backup
     #[arg(long = "offsite-key", alias = "key", value_name = "FILE")]
@@ -50,7 +50,7 @@ pub(super) struct Args {
 }
 
 /// Holds a backup downloaded into a node's backup directory, where retention would soon remove it.
-fn hold(to: &Path, place: &Path) {
+fn hold_downloaded_backup(to: &Path, place: &Path) {
     let name = place.file_name().and_then(|name| name.to_str());
     let held = name.zip(Repository::open(to).ok()).and_then(|(name, all)| {
         let others = all.entries().ok()?.len();
@@ -89,11 +89,14 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
         to: &args.to,
     };
     let (place, report) = download(&wanted, &*store, &how)?;
-    output::print(&report::for_people(&place.display().to_string(), &report));
-    hold(&args.to, &place);
+    output::print(&report::format_report(
+        &place.display().to_string(),
+        &report,
+    ));
+    hold_downloaded_backup(&args.to, &place);
     Ok(if report.ok {
-        exit_code::DONE
+        exit_code::SUCCESS
     } else {
-        exit_code::FAILED
+        exit_code::FAILURE
     })
 }

@@ -3,7 +3,7 @@
 use crate::cli::exit_code;
 use crate::cli::output;
 use disk::durable_file;
-use offsite::encryption::{new_key, public_keys};
+use offsite::encryption::{generate_key_pair, public_keys};
 use std::path::PathBuf;
 
 /// Generate a key pair for encrypting off-site backups
@@ -36,12 +36,12 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
             args.file.display()
         ));
         output::print(&format!("{}\n", keys.join("\n")));
-        return Ok(exit_code::DONE);
+        return Ok(exit_code::SUCCESS);
     }
-    let (private, public) = new_key();
+    let (private, public) = generate_key_pair();
     let text = format!("# public key: {public}\n{private}\n");
     durable_file::write(&args.file, text.as_bytes())
         .map_err(|error| anyhow::anyhow!("cannot write {}: {error}", args.file.display()))?;
     output::print(&format!("{public}\n"));
-    Ok(exit_code::DONE)
+    Ok(exit_code::SUCCESS)
 }

@@ -2,8 +2,8 @@
 
 use crate::cli::exit_code;
 use crate::cli::output;
-use offsite::format::Keep;
-use offsite::lifecycle::lifecycle;
+use offsite::format::OffsiteRetention;
+use offsite::lifecycle::generate_rules;
 use offsite::store::StoreUrl;
 
 /// Print bucket lifecycle rules that expire old backups without `prune`
@@ -19,11 +19,11 @@ pub(super) struct Args {
     place: StoreUrl,
     /// Off-site retention policy; must match the policy configured on the nodes
     #[arg(long, value_name = "KEEP", default_value_t)]
-    keep: Keep,
+    keep: OffsiteRetention,
 }
 
 pub(super) fn run(args: Args) -> anyhow::Result<u8> {
-    let Some(lifecycle) = lifecycle(&args.place, args.keep) else {
+    let Some(lifecycle) = generate_rules(&args.place, args.keep) else {
         output::error(
             "directories do not support lifecycle rules; run `etcd-lifeboat offsite prune` \
          daily instead",
@@ -39,5 +39,5 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
          rules that you want to keep, and then run:\n  {}",
         lifecycle.command
     ));
-    Ok(exit_code::DONE)
+    Ok(exit_code::SUCCESS)
 }

@@ -1,12 +1,12 @@
 //! Implements `etcd-lifeboat offsite list`.
 
-use super::destination::{DestinationArgs, FilterArgs, shown};
+use super::destination::{DestinationArgs, FilterArgs, format_utc};
 use crate::cli::color::Painter;
 use crate::cli::exit_code;
 use crate::cli::output::{self, Format};
 use jiff::Timestamp;
-use offsite::catalog::listing::{ClusterBackup, Listing, PreviousCluster, Unchecked};
-use offsite::download::backup::copies;
+use offsite::catalog::listing::{CheckedBackups, ClusterBackup, PreviousCluster, UncheckedReason};
+use offsite::download::backup::list_backups;
 use offsite::encryption::Identities;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -40,7 +40,7 @@ pub(super) struct Args {
 
 pub(super) fn run(args: Args) -> anyhow::Result<u8> {
     let store = args.place.open()?;
-    let copies = copies(&*store, &args.which.whose())?;
+    let copies = list_backups(&*store, &args.which.to_filter())?;
     if copies.is_empty() {
         output::note(&format!(
             "no matching backups found in {}. Check the URL. For a file:// destination, also \
@@ -48,13 +48,13 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
             store.name()
         ));
     }
-    let listing = Listing::new(&*store, copies)?;
-    if listing.unchecked == Some(Unchecked::TooMany) {
+    let listing = CheckedBackups::new(&*store, copies)?;
+    if listing.unchecked == Some(UncheckedReason::TooMany) {
         output::note(
             "too many backups to check whether they are restorable; narrow the list with --node \
              or --cluster",
         );
-    } else if listing.unchecked == Some(Unchecked::Unknown) {
+    } else if listing.unchecked == Some(UncheckedReason::Unknown) {
         output::note(
             "cannot determine whether backups with `-` in the LAST READ column are \
              restorable. Either your credentials lack read access, or the backups were \
@@ -68,10 +68,10 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
         Format::Json => output::json(&listed)?,
         Format::Table => Painter::stdout().columns(&table(&listed), &["NOTE"]),
     });
-    Ok(exit_code::DONE)
+    Ok(exit_code::SUCCESS)
 }
 
-fn describe(cluster: &PreviousCluster) -> String {
+fn describe_previous_cluster(cluster: &PreviousCluster) -> String {
     let day = |at: Timestamp| at.strftime("%-d %B %Y");
     let ended = day(cluster.ended_at);
     match cluster.created_at {
@@ -95,17 +95,17 @@ fn last_read(backup: &ClusterBackup, now: Timestamp) -> String {
 }
 
 /// Formats the NOTE column. A note that applies to only some nodes names them.
-fn note(backup: &ClusterBackup) -> String {
+fn format_notes(backup: &ClusterBackup) -> String {
     let lost = backup.copies.iter().filter_map(|copy| {
         let problem = copy.problem.as_ref()?;
         Some((copy.node.as_str(), format!("NOT RESTORABLE: {problem}")))
     });
     let former = backup.copies.iter().filter_map(|copy| {
         let former = copy.former_cluster.as_ref()?;
-        Some((copy.node.as_str(), describe(former)))
+        Some((copy.node.as_str(), describe_previous_cluster(former)))
     });
     let ahead = backup.copies.iter().filter_map(|copy| {
-        let arrived = shown(copy.arrived_at?);
+        let arrived = format_utc(copy.arrived_at?);
         let words = format!("uploaded at {arrived} (the node's clock was wrong)");
         Some((copy.node.as_str(), words))
     });
@@ -136,7 +136,7 @@ fn table(listed: &[ClusterBackup]) -> String {
     ];
     let now = Timestamp::now();
     // The NOTE column is usually empty, and is then omitted.
-    let has_notes = listed.iter().any(|line| !note(line).is_empty());
+    let has_notes = listed.iter().any(|line| !format_notes(line).is_empty());
     let columns = header.len() - usize::from(!has_notes);
     let rows = listed.iter().map(|line| {
         let nodes: Vec<_> = line.copies.iter().map(|copy| copy.node.as_str()).collect();
@@ -147,10 +147,10 @@ fn table(listed: &[ClusterBackup]) -> String {
             output::one_line(&nodes.join(", ")),
             line.cluster.clone(),
             line.revision.to_string(),
-            until.map(shown).unwrap_or_default(),
+            until.map(format_utc).unwrap_or_default(),
             if is_encrypted { "yes" } else { "no" }.into(),
             last_read(line, now),
-            output::one_line(&note(line)),
+            output::one_line(&format_notes(line)),
         ];
         cells.into_iter().take(columns)
     });

@@ -4,11 +4,11 @@ use super::destination::DestinationArgs;
 use crate::cli::exit_code;
 use crate::cli::output;
 use jiff::Timestamp;
-use offsite::bucket::credential_audit::Harm;
+use offsite::bucket::credential_audit::WorstCaseDamage;
 use offsite::bucket::probe::probe;
 use offsite::bucket::protection::protection;
 use offsite::store::StoreUrl;
-use text::instruction::numbered;
+use text::instruction::format_numbered;
 
 /// Test a destination and check whether stolen credentials can destroy backups
 ///
@@ -37,21 +37,23 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
             StoreUrl::Directory(_) => "An attacker on a node",
             StoreUrl::Bucket { .. } => "An attacker with these credentials",
         };
-        let mut lines = match theft.harm() {
-            Harm::None => vec![format!("{who} cannot overwrite or delete objects.")],
-            Harm::Hidden => vec![format!(
+        let mut lines = match theft.worst_case() {
+            WorstCaseDamage::None => vec![format!("{who} cannot overwrite or delete objects.")],
+            WorstCaseDamage::Hidden => vec![format!(
                 "{who} can delete or overwrite backups, but the bucket keeps their previous \
                  versions. If that happens, recover those versions promptly. The rules from \
                  `etcd-lifeboat offsite lifecycle` delete noncurrent versions after 32 days."
             )],
-            Harm::Destroyed => {
-                let software = store.software();
+            WorstCaseDamage::Destroyed => {
+                let software = store.server_software();
                 let steps = protection(place, software.as_deref(), &theft, Timestamp::now());
                 let first = format!("{who} can destroy all backups in {place}. To prevent this:");
-                [vec![first], numbered(&steps)].concat()
+                [vec![first], format_numbered(&steps)].concat()
             }
         };
-        if theft.harm() != Harm::Destroyed && matches!(place, StoreUrl::Bucket { .. }) {
+        if theft.worst_case() != WorstCaseDamage::Destroyed
+            && matches!(place, StoreUrl::Bucket { .. })
+        {
             lines.push(
                 "The probe does not test whether these credentials can change the bucket's \
                  versioning, lifecycle rules or policy. Anyone who can change those settings can \
@@ -63,8 +65,8 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
         output::print(&format!("\n{}\n", lines.join("\n")));
     }
     Ok(if is_usable {
-        exit_code::DONE
+        exit_code::SUCCESS
     } else {
-        exit_code::FAILED
+        exit_code::FAILURE
     })
 }

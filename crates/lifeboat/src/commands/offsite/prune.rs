@@ -3,7 +3,7 @@
 use super::destination::{DestinationArgs, FilterArgs};
 use crate::cli::exit_code;
 use crate::cli::output;
-use offsite::download::backup::{Copy, copies};
+use offsite::download::backup::{OffsiteBackup, list_backups};
 use offsite::prune::prune;
 use std::collections::BTreeSet;
 use text::escape::counted;
@@ -33,7 +33,7 @@ pub(super) struct Args {
     dry_run: bool,
 }
 
-fn clusters_of(copies: &[Copy]) -> Vec<String> {
+fn distinct_cluster_ids(copies: &[OffsiteBackup]) -> Vec<String> {
     let ids = copies.iter().map(|copy| copy.key.holder.cluster);
     let ids: BTreeSet<_> = ids.collect();
     ids.into_iter().map(|id| format!("{id:x}")).collect()
@@ -49,7 +49,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
     }
     let store = args.place.open()?;
     if args.forget && args.which.cluster.is_none() {
-        let clusters = clusters_of(&copies(&*store, &args.which.whose())?);
+        let clusters = distinct_cluster_ids(&list_backups(&*store, &args.which.to_filter())?);
         if clusters.len() > 1 {
             output::error(&format!(
                 "the node name matches more than one cluster at this destination: {}. \
@@ -59,7 +59,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
             return Ok(exit_code::USAGE);
         }
     }
-    let pruned = prune(&*store, &args.which.whose(), args.forget, args.dry_run)?;
+    let pruned = prune(&*store, &args.which.to_filter(), args.forget, args.dry_run)?;
     let verb = if args.dry_run {
         "would delete"
     } else {
@@ -85,7 +85,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
         ));
     }
     if pruned.refused == 0 {
-        return Ok(exit_code::DONE);
+        return Ok(exit_code::SUCCESS);
     }
     for refusal in &pruned.refusals {
         output::error(&refusal.to_string());
@@ -95,5 +95,5 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
          preventing deletion, or the destination may be unavailable. The next run will retry",
         counted(pruned.refused, "expired object")
     ));
-    Ok(exit_code::FAILED)
+    Ok(exit_code::FAILURE)
 }

@@ -1,23 +1,23 @@
 //! Implements `etcd-lifeboat offsite copy`.
 
-use super::destination::{DestinationArgs, shown};
+use super::destination::{DestinationArgs, format_utc};
 use crate::cli::exit_code;
 use crate::cli::output::{self, Format};
-use crate::cli::progress_bar::Bar;
+use crate::cli::progress_bar::TerminalProgress;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use jiff::{SignedDuration, Timestamp};
 use offsite::encryption::Recipients;
-use offsite::format::Keep;
-use offsite::store::{Lock, Store, StoreSettings, StoreUrl};
-use offsite::upload::latest_backup::{NodeCopies, Signed};
-use offsite::upload::logbook::log_copy;
-use repository::directory::{DEFAULT_ROOT, time_of_name};
+use offsite::format::OffsiteRetention;
+use offsite::store::{ObjectLockMode, Store, StoreSettings, StoreUrl};
+use offsite::upload::latest_backup::{NodeUploadReport, NodeUploader};
+use offsite::upload::logbook::log_upload;
+use repository::directory::{DEFAULT_ROOT, parse_backup_time};
 use serde::Serialize;
 use std::path::PathBuf;
 use text::escape::counted;
 
 /// A backup older than this suggests that backups have stopped.
-const OLD: SignedDuration = SignedDuration::from_hours(48);
+const STALE_BACKUP_AGE: SignedDuration = SignedDuration::from_hours(48);
 
 /// Upload this node's most recent verified backup
 ///
@@ -48,11 +48,11 @@ pub(super) struct Args {
     /// Number of hourly, daily, weekly and monthly off-site backups to retain. For example,
     /// h=24,d=7 keeps 24 hourly and 7 daily backups
     #[arg(long, value_name = "PERIODS", default_value_t)]
-    keep: Keep,
+    keep: OffsiteRetention,
     /// Object lock mode, which protects backups from deletion until they expire. Privileged users
     /// can bypass a governance lock; no one can bypass a compliance lock
-    #[arg(long, value_name = "LOCK", default_value_t, value_parser = PossibleValuesParser::new(Lock::ALL.map(Lock::name)).try_map(|name| name.parse::<Lock>()))]
-    lock: Lock,
+    #[arg(long, value_name = "LOCK", default_value_t, value_parser = PossibleValuesParser::new(ObjectLockMode::ALL.map(ObjectLockMode::name)).try_map(|name| name.parse::<ObjectLockMode>()))]
+    lock: ObjectLockMode,
     /// Upload bandwidth limit, in MiB per second
     #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u64).range(1..))]
     max_bandwidth: Option<u64>,
@@ -66,7 +66,7 @@ pub(super) struct Args {
 
 /// The command's output. Scripts depend on its JSON.
 #[derive(Serialize)]
-struct Copied {
+struct UploadResult {
     name: String,
     revision: i64,
     place: String,
@@ -103,33 +103,33 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
         max_bytes_per_s: args.max_bandwidth.map(|mib| mib.saturating_mul(1 << 20)),
         ..StoreSettings::default()
     })?;
-    let node = NodeCopies {
+    let node = NodeUploader {
         backup_path: &args.backup_path,
         recipients: recipients.as_ref(),
         keep: args.keep,
     };
-    let bar = Bar::new();
-    let copied = node.copy(&*store, &bar);
+    let bar = TerminalProgress::new();
+    let copied = node.upload_latest(&*store, &bar);
     bar.finish();
     let problem = copied.as_ref().err().map(ToString::to_string);
     let logged = copied
         .as_ref()
         .map_err(|_| problem.as_deref().unwrap_or_default());
-    if let Some(problem) = log_copy(&args.backup_path, &store.name(), logged) {
+    if let Some(problem) = log_upload(&args.backup_path, &store.name(), logged) {
         output::note(&format!("warning: {problem}"));
     }
-    let Signed {
+    let NodeUploadReport {
         copied,
         signer,
         warnings,
         ..
     } = copied?;
     let lost = copied.health.problem(Timestamp::now());
-    let old = too_old(&copied.copy.backup);
+    let old = stale_backup_warning(&copied.copy.backup);
     for warning in warnings.iter().chain(&lost).chain(&old) {
         output::note(&format!("warning: {warning}"));
     }
-    let result = Copied {
+    let result = UploadResult {
         name: copied.copy.backup,
         revision: copied.copy.revision,
         place: store.name(),
@@ -153,17 +153,17 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
             result.place,
             output::bytes(result.sent_bytes),
             counted(result.sent_objects, "object"),
-            shown(result.expires)
+            format_utc(result.expires)
         ),
     });
-    copy_former(&node, &*store);
-    Ok(exit_code::DONE)
+    upload_previous_clusters(&node, &*store);
+    Ok(exit_code::SUCCESS)
 }
 
 /// Returns a warning if the backup is stale, so that scheduled uploads do not hide an outage.
-fn too_old(backup: &str) -> Option<String> {
-    let age = Timestamp::now().duration_since(time_of_name(backup)?);
-    (age > OLD).then(|| {
+fn stale_backup_warning(backup: &str) -> Option<String> {
+    let age = Timestamp::now().duration_since(parse_backup_time(backup)?);
+    (age > STALE_BACKUP_AGE).then(|| {
         format!(
             "the most recent backup on this node is {} days old, so backups may have stopped. Run \
              `etcd-lifeboat list` and check the backup logs",
@@ -173,9 +173,9 @@ fn too_old(backup: &str) -> Option<String> {
 }
 
 /// Uploads the last backups of previous clusters. Failures only warn: the main upload succeeded.
-fn copy_former(node: &NodeCopies<'_>, store: &dyn Store) {
-    let bar = Bar::new();
-    let former = node.copy_former(store, &bar);
+fn upload_previous_clusters(node: &NodeUploader<'_>, store: &dyn Store) {
+    let bar = TerminalProgress::new();
+    let former = node.upload_final_backups(store, &bar);
     bar.finish();
     let warn = |problem: String| {
         output::note(&format!(
@@ -193,13 +193,13 @@ fn copy_former(node: &NodeCopies<'_>, store: &dyn Store) {
                          ({name}) is corrupt. Uploaded {} instead (kept until {} UTC). Check this \
                          node's backup disk for errors",
                         copied.copy.backup,
-                        shown(copied.expires)
+                        format_utc(copied.expires)
                     )),
                     Ok(copied) => output::note(&format!(
                         "also uploaded {name} (the last backup taken before etcd was reset or \
                          restored): {}, kept until {} UTC",
                         output::bytes(copied.sent_bytes),
-                        shown(copied.expires)
+                        format_utc(copied.expires)
                     )),
                     Err(error) => warn(error.to_string()),
                 }

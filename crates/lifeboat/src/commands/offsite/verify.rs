@@ -3,7 +3,7 @@
 use super::destination::{DestinationArgs, FilterArgs};
 use crate::cli::exit_code;
 use crate::cli::output;
-use crate::cli::progress_bar::Bar;
+use crate::cli::progress_bar::TerminalProgress;
 use jiff::Timestamp;
 use offsite::download::verify::{backups_to_verify, verify};
 use offsite::encryption::Identities;
@@ -42,14 +42,14 @@ pub(super) struct Args {
 pub(super) fn run(args: Args) -> anyhow::Result<u8> {
     let identities = args.key.as_deref().map(Identities::read).transpose()?;
     let store = args.place.open()?;
-    let (copies, expired) = backups_to_verify(&*store, &args.which.whose(), args.all)?;
+    let (copies, expired) = backups_to_verify(&*store, &args.which.to_filter(), args.all)?;
     if copies.is_empty() {
         output::error(&format!("no matching backups found in {}", store.name()));
-        return Ok(exit_code::FAILED);
+        return Ok(exit_code::FAILURE);
     }
     let mut decrypted = BTreeSet::new();
     let mut are_whole = true;
-    let bar = Bar::new();
+    let bar = TerminalProgress::new();
     let rows: Vec<_> = copies
         .into_iter()
         .map(|copy| {
@@ -83,13 +83,15 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
     }
     output::print(&output::table(["NAME", "NODE", "RESULT"], rows));
     for cluster in decrypted {
-        if let Some(newest) = key_marker::not_opened(&*store, cluster, identities.as_ref()) {
+        if let Some(newest) =
+            key_marker::newest_if_undecryptable(&*store, cluster, identities.as_ref())
+        {
             output::note(&format!(
                 "the private key was not marked as verified because it cannot decrypt the \
                  cluster's most recent off-site backup ({} from node {})",
                 newest.backup, newest.key.holder.node
             ));
-        } else if let Err(error) = key_marker::note(&*store, cluster, Timestamp::now()) {
+        } else if let Err(error) = key_marker::write_marker(&*store, cluster, Timestamp::now()) {
             output::note(&format!(
                 "the private key is valid, but this result could not be recorded at the \
                  destination: {error}. `kubectl lifeboat status` may still remind you to verify \
@@ -98,8 +100,8 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
         }
     }
     Ok(if are_whole {
-        exit_code::DONE
+        exit_code::SUCCESS
     } else {
-        exit_code::FAILED
+        exit_code::FAILURE
     })
 }

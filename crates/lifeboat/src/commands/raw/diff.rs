@@ -1,10 +1,10 @@
 //! Implements `etcd-lifeboat diff --raw`.
 
-use super::text::{JsonArray, base64, shown};
+use super::text::{JsonArray, base64, escape_bytes};
 use crate::cli::exit_code;
 use crate::cli::output::{self, Format};
 use crate::commands::objects::print;
-use history::state_view::When;
+use history::state_view::RequestedPoint;
 use queries::raw::{self, KeyRange};
 use serde_json::json;
 use std::path::Path;
@@ -13,12 +13,12 @@ use text::escape::counted;
 /// Prints the keys whose values differ between two points in time.
 pub(crate) fn run(
     keys: &KeyRange,
-    between: [When; 2],
+    between: [RequestedPoint; 2],
     root: &Path,
     format: Format,
 ) -> anyhow::Result<u8> {
     let (mut array, mut count) = (JsonArray::default(), 0u64);
-    let warn = print::warnings();
+    let warn = print::warning_printer();
     let (described, warnings) = raw::diff(root, keys, between, &warn, &mut |(key, [old, new])| {
         count += 1;
         let (old, new) = (old.as_deref(), new.as_deref());
@@ -26,12 +26,13 @@ pub(crate) fn run(
             let (key, old, new) = (base64(&key), old.map(base64), new.map(base64));
             return array.print(&json!({"key": key, "old": old, "new": new}));
         }
-        let line = |sign, value: Option<&[u8]>| value.map(|one| format!("{sign} {}\n", shown(one)));
+        let line =
+            |sign, value: Option<&[u8]>| value.map(|one| format!("{sign} {}\n", escape_bytes(one)));
         let lines: String = [line('-', old), line('+', new)]
             .into_iter()
             .flatten()
             .collect();
-        output::print(&format!("{}\n{lines}", shown(&key)));
+        output::print(&format!("{}\n{lines}", escape_bytes(&key)));
     })?;
     if format == Format::Json {
         array.finish();
@@ -45,7 +46,7 @@ pub(crate) fn run(
         .iter()
         .for_each(|warning| output::error(&warning.to_string()));
     Ok(match warnings.is_empty() {
-        true => exit_code::DONE,
-        false => exit_code::FAILED,
+        true => exit_code::SUCCESS,
+        false => exit_code::FAILURE,
     })
 }

@@ -1,10 +1,10 @@
 //! Implements `etcd-lifeboat get --raw`.
 
-use super::select::{described, open, when_of};
-use super::text::{JsonArray, base64, shown};
+use super::select::{describe_key_range, open_key_state, parse_point_in_time};
+use super::text::{JsonArray, base64, escape_bytes};
 use crate::cli::{exit_code, output};
 use crate::commands::objects::print::ObjectFormat;
-use crate::commands::objects::which::{PlaceArgs, WhenArgs};
+use crate::commands::objects::which::{HistorySourceArgs, PointInTimeArgs};
 use anyhow::ensure;
 use queries::raw::KeyRange;
 use serde_json::json;
@@ -12,8 +12,8 @@ use std::io::Write;
 
 pub(crate) fn run(
     keys: &KeyRange,
-    when: &WhenArgs,
-    place: &PlaceArgs,
+    when: &PointInTimeArgs,
+    place: &HistorySourceArgs,
     (format, is_value_only): (&ObjectFormat, bool),
 ) -> anyhow::Result<u8> {
     ensure!(
@@ -24,7 +24,8 @@ pub(crate) fn run(
         "with --raw, --output must be table, name or json"
     );
     let from = place.from.as_deref().map(|from| (from, &place.source));
-    let (state, _download) = open(keys, when_of(when)?, &place.backup_path, from)?;
+    let (state, _download) =
+        open_key_state(keys, parse_point_in_time(when)?, &place.backup_path, from)?;
     let (mut array, mut count) = (JsonArray::default(), 0u64);
     let uncertain = state.each(keys, &mut |one| {
         count += 1;
@@ -37,8 +38,12 @@ pub(crate) fn run(
                 "version": one.version,
                 "lease": one.lease,
             })),
-            ObjectFormat::Name => output::print(&format!("{}\n", shown(one.key))),
-            _ => output::print(&format!("{}\n{}\n", shown(one.key), shown(one.value))),
+            ObjectFormat::Name => output::print(&format!("{}\n", escape_bytes(one.key))),
+            _ => output::print(&format!(
+                "{}\n{}\n",
+                escape_bytes(one.key),
+                escape_bytes(one.value)
+            )),
         }
         anyhow::Ok(())
     })?;
@@ -48,10 +53,10 @@ pub(crate) fn run(
     }
     if let Some(warning) = uncertain {
         output::error(&warning.to_string());
-        return Ok(exit_code::FAILED);
+        return Ok(exit_code::FAILURE);
     }
-    let (keys, state) = (described(keys), state.described());
+    let (keys, state) = (describe_key_range(keys), state.describe());
     ensure!(count > 0, "no key {keys} found in {state}");
     output::note(&format!("read from {state}"));
-    Ok(exit_code::DONE)
+    Ok(exit_code::SUCCESS)
 }

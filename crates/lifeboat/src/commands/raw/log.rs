@@ -1,54 +1,54 @@
 //! Implements `etcd-lifeboat history --raw`.
 
-use super::text::{JsonArray, base64, shown};
+use super::text::{JsonArray, base64, escape_bytes};
 use crate::cli::{exit_code, output};
-use crate::commands::objects::log_table::LogFormat;
-use crate::commands::objects::print::warnings;
+use crate::commands::objects::log_table::HistoryFormat;
+use crate::commands::objects::print::warning_printer;
 use jiff::Timestamp;
 use queries::raw::{KeyChange, KeyLog, KeyRange};
 use serde_json::{Value, json};
 use std::path::Path;
-use text::time::local;
+use text::time::format_local;
 
-pub(crate) struct Shown {
+pub(crate) struct KeyLogOptions {
     pub(crate) since: Timestamp,
     pub(crate) limit: u16,
     pub(crate) has_values: bool,
-    pub(crate) format: LogFormat,
+    pub(crate) format: HistoryFormat,
 }
 
 /// Prints the changes, most recent first.
-pub(crate) fn run(keys: &KeyRange, root: &Path, how: &Shown) -> anyhow::Result<u8> {
-    let mut log = KeyLog::open(root, keys, how.since, how.has_values, &warnings())?;
-    let is_json = !matches!(how.format, LogFormat::Table);
+pub(crate) fn run(keys: &KeyRange, root: &Path, how: &KeyLogOptions) -> anyhow::Result<u8> {
+    let mut log = KeyLog::open(root, keys, how.since, how.has_values, &warning_printer())?;
+    let is_json = !matches!(how.format, HistoryFormat::Table);
     let (mut array, mut count) = (JsonArray::default(), 0u64);
     while let Some(change) = log.next_change()? {
         count += 1;
         match count <= how.limit.into() {
-            true if is_json => array.print(&item(&change)),
-            true => output::print(&line(&change)),
+            true if is_json => array.print(&change_to_json(&change)),
+            true => output::print(&format_change(&change)),
             false => {}
         }
     }
     if is_json {
         array.finish();
     }
-    let (first, last) = (local(log.period.0), local(log.period.1));
+    let (first, last) = (format_local(log.period.0), format_local(log.period.1));
     let shown = count.min(how.limit.into());
     output::note(&format!(
         "showing {shown} of {count} changes from {first} to {last}"
     ));
     for gap in &log.gaps {
-        let (from, to) = (local(gap.from), local(gap.to));
+        let (from, to) = (format_local(gap.from), format_local(gap.to));
         output::note(&match gap.ended {
             Some(_) => format!("warning: etcd was reset or restored between {from} and {to}"),
             None => format!("warning: changes from {from} to {to} were not recorded"),
         });
     }
-    Ok(exit_code::DONE)
+    Ok(exit_code::SUCCESS)
 }
 
-fn what(change: &KeyChange<'_>) -> &'static str {
+fn change_kind(change: &KeyChange<'_>) -> &'static str {
     match change.version {
         _ if change.is_deletion => "deleted",
         1 => "created",
@@ -56,26 +56,28 @@ fn what(change: &KeyChange<'_>) -> &'static str {
     }
 }
 
-fn item(change: &KeyChange<'_>) -> Value {
+fn change_to_json(change: &KeyChange<'_>) -> Value {
     json!({
         "revision": change.revision,
         "at": change.at,
         "is_exact": change.is_exact,
-        "what": what(change),
+        "what": change_kind(change),
         "key": base64(change.key),
         "value": change.value.map(base64),
     })
 }
 
-fn line(change: &KeyChange<'_>) -> String {
-    let (what, value) = (what(change), change.value);
-    let at = change.at.map_or_else(|| "at an unknown time".into(), local);
+fn format_change(change: &KeyChange<'_>) -> String {
+    let (what, value) = (change_kind(change), change.value);
+    let at = change
+        .at
+        .map_or_else(|| "at an unknown time".into(), format_local);
     let before = if change.is_exact || change.at.is_none() {
         ""
     } else {
         "before "
     };
-    let value = value.map_or_else(String::new, |value| format!("  {}\n", shown(value)));
-    let (revision, key) = (change.revision, shown(change.key));
+    let value = value.map_or_else(String::new, |value| format!("  {}\n", escape_bytes(value)));
+    let (revision, key) = (change.revision, escape_bytes(change.key));
     format!("{before}{at}  revision {revision}  {what}  {key}\n{value}")
 }

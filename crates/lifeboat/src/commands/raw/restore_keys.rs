@@ -1,19 +1,19 @@
 //! Implements `etcd-lifeboat restore-keys`.
 
-use super::select::{described, key_range, open, when_of};
-use super::text::shown;
-use crate::cli::ask::Consent;
+use super::select::{describe_key_range, key_range, open_key_state, parse_point_in_time};
+use super::text::escape_bytes;
+use crate::cli::ask::Confirmation;
 use crate::cli::flags::node::NodeArgs;
 use crate::cli::runtime::runtime;
 use crate::cli::source::SourceArgs;
 use crate::cli::{exit_code, output};
-use crate::commands::objects::which::WhenArgs;
+use crate::commands::objects::which::PointInTimeArgs;
 use anyhow::{Context, ensure};
 use disk::scratch_file::ScratchDir;
 use etcd_client::MemberClient;
 use etcd_file::sorter::Sorter;
-use history::state_view::Found;
-use kubernetes_objects::selection::{USUAL_ROOTS, root_of};
+use history::state_view::PastKeyValue;
+use kubernetes_objects::selection::{DEFAULT_KEY_ROOTS, infer_root};
 use policy::metadata::{ON_DEMAND, Trigger};
 use repository::directory::DEFAULT_ROOT;
 use std::collections::BTreeMap;
@@ -21,7 +21,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 /// The plan lists this many keys per action and only counts the rest.
-const MAX_NAMED: u64 = 20;
+const MAX_LISTED_KEYS: u64 = 20;
 
 /// Restore keys in a running etcd cluster to an earlier point in time
 ///
@@ -45,7 +45,7 @@ pub(crate) struct Args {
     #[arg(long)]
     prefix: bool,
     #[command(flatten)]
-    when: WhenArgs,
+    when: PointInTimeArgs,
     /// Restore from this source: a backup name, `latest`, a snapshot file, or an off-site URL
     #[arg(long, value_name = "SOURCE")]
     from: Option<OsString>,
@@ -68,7 +68,7 @@ pub(crate) struct Args {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Action {
+enum KeyAction {
     Create,
     Overwrite,
     KeepChanged,
@@ -76,26 +76,28 @@ enum Action {
     Unchanged,
 }
 
-impl Action {
+impl KeyAction {
     /// Chooses the action for a key. `live` is its current value and lease.
-    fn of(past: &Found<'_>, live: Option<(&[u8], i64)>, overwrites: bool) -> Self {
+    fn for_key(past: &PastKeyValue<'_>, live: Option<(&[u8], i64)>, overwrites: bool) -> Self {
         match live {
-            Some((value, _)) if value == past.value => Action::Unchanged,
+            Some((value, _)) if value == past.value => KeyAction::Unchanged,
             // A lock or registration written without its lease would never expire.
-            _ if past.lease != 0 || live.is_some_and(|(_, lease)| lease != 0) => Action::SkipLeased,
-            None => Action::Create,
-            Some(_) if overwrites => Action::Overwrite,
-            Some(_) => Action::KeepChanged,
+            _ if past.lease != 0 || live.is_some_and(|(_, lease)| lease != 0) => {
+                KeyAction::SkipLeased
+            }
+            None => KeyAction::Create,
+            Some(_) if overwrites => KeyAction::Overwrite,
+            Some(_) => KeyAction::KeepChanged,
         }
     }
 
-    fn text(self) -> &'static str {
+    fn label(self) -> &'static str {
         match self {
-            Action::Create => "create",
-            Action::Overwrite => "overwrite",
-            Action::KeepChanged => "skip: value differs (use --overwrite)",
-            Action::SkipLeased => "skip: attached to a lease",
-            Action::Unchanged => "skip: unchanged",
+            KeyAction::Create => "create",
+            KeyAction::Overwrite => "overwrite",
+            KeyAction::KeepChanged => "skip: value differs (use --overwrite)",
+            KeyAction::SkipLeased => "skip: attached to a lease",
+            KeyAction::Unchanged => "skip: unchanged",
         }
     }
 }
@@ -107,33 +109,42 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     }
     let keys = key_range(&[&args.name], args.prefix)?;
     let from = args.from.as_deref().map(|from| (from, &args.download));
-    let (state, _download) = open(&keys, when_of(&args.when)?, &args.backup_path, from)?;
-    let connection = args.node.runs(ON_DEMAND, Trigger::Command)?.main.connection;
+    let (state, _download) = open_key_state(
+        &keys,
+        parse_point_in_time(&args.when)?,
+        &args.backup_path,
+        from,
+    )?;
+    let connection = args
+        .node
+        .run_settings(ON_DEMAND, Trigger::Command)?
+        .main
+        .connection;
     let runtime = runtime()?;
     let connect = || runtime.block_on(MemberClient::connect(&connection));
     let etcd = connect()?;
 
     let scratch = ScratchDir::new(&args.backup_path);
-    let mut writes = Sorter::of_all(&scratch);
-    let (mut counts, mut rows) = (BTreeMap::<Action, u64>::new(), Vec::new());
+    let mut writes = Sorter::keep_all(&scratch);
+    let (mut counts, mut rows) = (BTreeMap::<KeyAction, u64>::new(), Vec::new());
     let uncertain = state.each(&keys, &mut |past| {
         ensure!(
-            root_of(past.key).is_none_or(|root| !USUAL_ROOTS.contains(&root)),
+            infer_root(past.key).is_none_or(|root| !DEFAULT_KEY_ROOTS.contains(&root)),
             "cannot restore Kubernetes key {} directly; no changes were made. Use `kubectl \
              lifeboat restore` instead, which writes through the API server",
-            shown(past.key)
+            escape_bytes(past.key)
         );
         let live = runtime.block_on(etcd.get(past.key))?;
         let current = live
             .as_ref()
             .map(|live| (live.value.as_slice(), live.lease));
-        let action = Action::of(&past, current, args.overwrite);
+        let action = KeyAction::for_key(&past, current, args.overwrite);
         let count = counts.entry(action).or_default();
         *count += 1;
-        if *count <= MAX_NAMED && action != Action::Unchanged {
-            rows.push([shown(past.key), action.text().into()]);
+        if *count <= MAX_LISTED_KEYS && action != KeyAction::Unchanged {
+            rows.push([escape_bytes(past.key), action.label().into()]);
         }
-        if matches!(action, Action::Create | Action::Overwrite) {
+        if matches!(action, KeyAction::Create | KeyAction::Overwrite) {
             let seen = live.map_or(0, |live| live.mod_revision).to_be_bytes();
             writes.push(past.key, &[&seen, past.value].concat())?;
         }
@@ -142,17 +153,17 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     if let Some(warning) = uncertain {
         output::note(&format!("warning: {warning}"));
     }
-    let (selected, at) = (described(&keys), state.described());
+    let (selected, at) = (describe_key_range(&keys), state.describe());
     ensure!(!counts.is_empty(), "no key {selected} found in {at}");
     let endpoint = etcd.endpoint().to_string();
     output::print(&plan_text(&counts, rows, &at, &endpoint));
-    let written = [Action::Create, Action::Overwrite].map(|action| counts.get(&action));
+    let written = [KeyAction::Create, KeyAction::Overwrite].map(|action| counts.get(&action));
     let planned: u64 = written.into_iter().flatten().sum();
     if args.plan || planned == 0 {
-        return Ok(exit_code::DONE);
+        return Ok(exit_code::SUCCESS);
     }
     let question = format!("This will write to etcd at {endpoint}.");
-    Consent { is_given: args.yes }.ask_for(
+    Confirmation { is_given: args.yes }.confirm_word(
         "the number of keys",
         &planned.to_string(),
         &question,
@@ -175,20 +186,20 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             true => done += 1,
             false => output::error(&format!(
                 "skipped {}: the key was modified after the plan was generated",
-                shown(key)
+                escape_bytes(key)
             )),
         }
     }
     output::print(&format!("Keys restored: {done} of {planned}.\n"));
     Ok(if done == planned {
-        exit_code::DONE
+        exit_code::SUCCESS
     } else {
-        exit_code::FAILED
+        exit_code::FAILURE
     })
 }
 
 fn plan_text(
-    counts: &BTreeMap<Action, u64>,
+    counts: &BTreeMap<KeyAction, u64>,
     rows: Vec<[String; 2]>,
     at: &str,
     endpoint: &str,
@@ -199,10 +210,10 @@ fn plan_text(
     }
     let totals = counts
         .iter()
-        .map(|(action, count)| [count.to_string(), action.text().into()]);
+        .map(|(action, count)| [count.to_string(), action.label().into()]);
     text += &output::table(["TOTAL", "ACTION"], totals);
     text += "\nKeys created after the recovery point will not be deleted.\n";
-    if counts.contains_key(&Action::Overwrite) {
+    if counts.contains_key(&KeyAction::Overwrite) {
         text += "No backup is taken before keys are overwritten. Their current values will be \
          recoverable only from existing backups, the change log, or etcd revisions that have not \
          yet been compacted.\n";

@@ -1,11 +1,11 @@
 //! Converts the flags for raw keys into a key range and a point in time.
 
-use super::text::shown;
-use crate::cli::source::{Source, SourceArgs};
-use crate::commands::objects::print::warnings;
-use crate::commands::objects::which::WhenArgs;
+use super::text::escape_bytes;
+use crate::cli::source::{ResolvedSource, SourceArgs};
+use crate::commands::objects::print::warning_printer;
+use crate::commands::objects::which::PointInTimeArgs;
 use anyhow::{bail, ensure};
-use history::state_view::When;
+use history::state_view::RequestedPoint;
 use queries::PointInTime;
 use queries::raw::{KeyRange, KeyState};
 use std::ffi::OsStr;
@@ -30,46 +30,46 @@ pub(crate) fn key_range(words: &[impl AsRef<OsStr>], is_prefix: bool) -> anyhow:
     Ok(KeyRange { start, is_prefix })
 }
 
-pub(super) fn described(keys: &KeyRange) -> String {
+pub(super) fn describe_key_range(keys: &KeyRange) -> String {
     match keys.is_prefix {
-        true => format!("with the prefix {}", shown(&keys.start)),
-        false => format!("named {}", shown(&keys.start)),
+        true => format!("with the prefix {}", escape_bytes(&keys.start)),
+        false => format!("named {}", escape_bytes(&keys.start)),
     }
 }
 
-pub(crate) fn when_of(args: &WhenArgs) -> anyhow::Result<When> {
+pub(crate) fn parse_point_in_time(args: &PointInTimeArgs) -> anyhow::Result<RequestedPoint> {
     Ok(match args.point_in_time()? {
         PointInTime::BeforeDeletion => bail!(
             "`before-deletion` is supported only for Kubernetes objects, not raw keys. Run \
              `etcd-lifeboat history --raw KEY` to find the revision that deleted the key, then \
              pass the preceding revision to --at-revision"
         ),
-        PointInTime::Time(time) => When::Time(time),
-        PointInTime::Revision(revision) => When::Revision(revision),
-        PointInTime::Newest => When::Newest,
+        PointInTime::Time(time) => RequestedPoint::Time(time),
+        PointInTime::Revision(revision) => RequestedPoint::Revision(revision),
+        PointInTime::Newest => RequestedPoint::Newest,
     })
 }
 
 /// Reads the snapshot that `from` names, or else the backups and the change log in `root`. A
-/// downloaded backup is removed when the returned `Source` is dropped.
-pub(super) fn open(
+/// downloaded backup is removed when the returned `ResolvedSource` is dropped.
+pub(super) fn open_key_state(
     keys: &KeyRange,
-    when: When,
+    when: RequestedPoint,
     root: &Path,
     from: Option<(&OsStr, &SourceArgs)>,
-) -> anyhow::Result<(KeyState, Option<Source>)> {
+) -> anyhow::Result<(KeyState, Option<ResolvedSource>)> {
     let Some((from, source)) = from else {
         return Ok((
-            KeyState::from_directory(root, keys, when, &warnings())?,
+            KeyState::from_directory(root, keys, when, &warning_printer())?,
             None,
         ));
     };
     ensure!(
-        when == When::Newest,
+        when == RequestedPoint::Newest,
         "--at and --at-revision cannot be used with --from: a backup or snapshot contains a \
          single point in time"
     );
-    let source = source.find(from, root, &std::env::temp_dir())?;
-    let state = KeyState::from_snapshot(&source.chosen.path, &warnings())?;
+    let source = source.resolve(from, root, &std::env::temp_dir())?;
+    let state = KeyState::from_snapshot(&source.chosen.path, &warning_printer())?;
     Ok((state, Some(source)))
 }

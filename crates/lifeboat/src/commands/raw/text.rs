@@ -6,7 +6,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 
 /// Escapes bytes as a single line that is safe to print to a terminal.
-pub(super) fn shown(bytes: &[u8]) -> String {
+pub(super) fn escape_bytes(bytes: &[u8]) -> String {
     match std::str::from_utf8(bytes) {
         Ok(text) => output::one_line(text),
         Err(_) => bytes.escape_ascii().to_string(),

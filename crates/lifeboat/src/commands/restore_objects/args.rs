@@ -1,7 +1,7 @@
 //! Defines the flags of `kubectl lifeboat restore`.
 
-use crate::commands::objects::in_cluster::NodesArgs;
-use crate::commands::objects::which::WhichArgs;
+use crate::commands::objects::in_cluster::NodeSelectionArgs;
+use crate::commands::objects::which::ObjectSelectorArgs;
 use queries::BEFORE_DELETION;
 use std::path::PathBuf;
 
@@ -29,7 +29,7 @@ Exit codes: 0 success, 1 failure or some objects not restored, 2 usage error.",
 )]
 pub(crate) struct Args {
     #[command(flatten)]
-    pub(super) which: WhichArgs,
+    pub(super) which: ObjectSelectorArgs,
     /// Point in time to restore to. Accepts values such as 1h (one hour ago), "yesterday 22:00" or
     /// 2026-12-20T22:00:00Z [default: just before the deletion]
     #[arg(long, value_name = "WHEN", default_value = BEFORE_DELETION, hide_default_value = true)]
@@ -46,7 +46,7 @@ pub(crate) struct Args {
     /// Also revert objects that still exist. By default, only fields set by users and deployment
     /// tools are reverted; --overwrite=all also reverts fields written by controllers
     #[arg(long, value_name = "WHAT", num_args = 0..=1, require_equals = true, default_missing_value = "changes")]
-    pub(super) overwrite: Option<Overwrite>,
+    pub(super) overwrite: Option<OverwriteMode>,
     /// Also restore this kind or API group. Some kinds are skipped by default because restoring
     /// them could rerun workloads, provision machines or cloud resources, or start applications
     /// without their data
@@ -58,7 +58,7 @@ pub(crate) struct Args {
     /// Print the objects as manifests instead of restoring them. The output is suitable for a Git
     /// repository. Secrets are omitted
     #[arg(short, long, value_name = "FORMAT", conflicts_with = "yes")]
-    pub(super) output: Option<Manifests>,
+    pub(super) output: Option<ManifestFormat>,
     /// Undo the most recent restore run from this machine. To undo a different restore, specify its
     /// undo file. Deletes the objects that the restore created and reverts those it modified.
     /// Volumes, namespaces and custom resources are never deleted
@@ -68,16 +68,16 @@ pub(crate) struct Args {
     )]
     pub(super) undo: Option<Option<PathBuf>>,
     #[command(flatten)]
-    pub(super) nodes: NodesArgs,
+    pub(super) nodes: NodeSelectionArgs,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub(super) enum Manifests {
+pub(super) enum ManifestFormat {
     Yaml,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub(super) enum Overwrite {
+pub(super) enum OverwriteMode {
     /// Fields set by users and deployment tools
     Changes,
     /// Entire objects

@@ -1,7 +1,7 @@
 //! Renders a field-by-field diff for the existing objects that a restore modifies.
 
 use crate::cli::output::one_line;
-use object_restore::cluster::Changes;
+use object_restore::cluster::ObjectChanges;
 use serde_json::Value;
 use text::escape::counted;
 
@@ -11,11 +11,11 @@ const MAX_CHARS: usize = 160;
 /// An unchanged value only needs to be recognizable.
 const MAX_KEPT_CHARS: usize = 40;
 
-fn plain(value: &Value) -> String {
+fn value_to_text(value: &Value) -> String {
     value.as_str().map_or(value.to_string(), str::to_string)
 }
 
-fn cut(line: &str, chars: usize) -> String {
+fn truncate_line(line: &str, chars: usize) -> String {
     let line = one_line(line);
     match line.char_indices().nth(chars) {
         Some((end, _)) => format!("{}…", line.get(..end).unwrap_or_default()),
@@ -24,9 +24,9 @@ fn cut(line: &str, chars: usize) -> String {
 }
 
 /// Renders the lines that differ between two values, prefixed with `-` or `+`.
-fn both(from: Option<&Value>, to: Option<&Value>) -> String {
+fn diff_values(from: Option<&Value>, to: Option<&Value>) -> String {
     let lines = |value: Option<&Value>| -> Vec<String> {
-        let text = value.map(plain);
+        let text = value.map(value_to_text);
         let lines = text.iter().flat_map(|text| match text.is_empty() {
             true => vec!["\"\"".to_string()],
             false => text.lines().map(str::to_string).collect(),
@@ -44,7 +44,7 @@ fn both(from: Option<&Value>, to: Option<&Value>) -> String {
     for (sign, lines) in [("-", &from), ("+", &to)] {
         let different = lines.get(start..lines.len() - end).unwrap_or_default();
         for line in different.iter().take(MAX_LINES) {
-            text += &format!("    {sign} {}\n", cut(line, MAX_CHARS));
+            text += &format!("    {sign} {}\n", truncate_line(line, MAX_CHARS));
         }
         if different.len() > MAX_LINES {
             let more = counted(different.len() - MAX_LINES, "more line");
@@ -54,12 +54,12 @@ fn both(from: Option<&Value>, to: Option<&Value>) -> String {
     text
 }
 
-fn is_secret(changes: &Changes, field: &str) -> bool {
+fn is_secret(changes: &ObjectChanges, field: &str) -> bool {
     let is_secret = changes.id.kind == "Secret" && changes.id.group.is_empty();
     is_secret && (field.starts_with("data") || field.starts_with("metadata.annotations"))
 }
 
-pub(super) fn diff(changes: &Changes) -> String {
+pub(super) fn diff(changes: &ObjectChanges) -> String {
     let namespace = match changes.id.namespace.as_str() {
         "" => String::new(),
         namespace => format!(" in {}", one_line(namespace)),
@@ -69,16 +69,19 @@ pub(super) fn diff(changes: &Changes) -> String {
         text += &format!("  {}\n", one_line(&change.field));
         text += &match is_secret(changes, &change.field) {
             true => "    (secret value hidden)\n".into(),
-            false => both(change.from.as_ref(), change.to.as_ref()),
+            false => diff_values(change.from.as_ref(), change.to.as_ref()),
         };
     }
     for kept in &changes.kept {
         let value = match &kept.value {
             _ if is_secret(changes, &kept.field) => String::new(),
             Some(value @ (Value::Object(_) | Value::Array(_))) => {
-                format!(" as {}", cut(&value.to_string(), MAX_KEPT_CHARS))
+                format!(" as {}", truncate_line(&value.to_string(), MAX_KEPT_CHARS))
             }
-            Some(value) => format!(" as {}", cut(&plain(value), MAX_KEPT_CHARS)),
+            Some(value) => format!(
+                " as {}",
+                truncate_line(&value_to_text(value), MAX_KEPT_CHARS)
+            ),
             None => " unset".into(),
         };
         let (field, by) = (one_line(&kept.field), one_line(&kept.by));
@@ -91,12 +94,12 @@ pub(super) fn diff(changes: &Changes) -> String {
 mod tests {
     use super::*;
     use kubernetes_objects::FieldChange;
-    use object_restore::plan::{Id, Kept};
+    use object_restore::plan::{ObjectId, UnrevertedField};
     use serde_json::json;
 
-    fn changes(kind: &str, field: &str, from: &str, to: &str) -> Changes {
-        Changes {
-            id: Id::of(
+    fn changes(kind: &str, field: &str, from: &str, to: &str) -> ObjectChanges {
+        ObjectChanges {
+            id: ObjectId::from_object(
                 &json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": "a", "namespace": "shop"}}),
             ),
             fields: vec![FieldChange {
@@ -109,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plan_shows_both_values_and_of_a_long_text_only_what_differs() {
+    fn diff_shows_only_changed_lines() {
         let text = diff(&changes(
             "ConfigMap",
             "data.a",
@@ -123,9 +126,9 @@ mod tests {
     }
 
     #[test]
-    fn the_values_of_a_secret_are_not_shown() {
+    fn diff_hides_secret_values() {
         let mut changes = changes("Secret", "data.password", "bGl2ZQ==", "b2xk");
-        changes.kept.push(Kept {
+        changes.kept.push(UnrevertedField {
             field: "data.token".into(),
             value: Some("dG9rZW4=".into()),
             by: "operator".into(),

@@ -14,18 +14,21 @@ use crate::cli::exit_code;
 use crate::cli::output;
 use crate::cli::runtime::runtime;
 use crate::commands::objects::in_cluster::get_command;
-use crate::commands::objects::which::WhenArgs;
-use queries::BEFORE_DELETION;
+use crate::commands::objects::which::PointInTimeArgs;
 pub(crate) use args::Args;
-use args::Overwrite;
+use args::OverwriteMode;
 use node_history::NodeHistory;
-use object_restore::cluster::{self, Api, PlanOptions, RestorePlan};
-use object_restore::plan::{Action, Id, Wishes, managers};
-use past::Past;
+use object_restore::cluster::{self, DynamicClient, PlanOptions, ValidatedRestorePlan};
+use object_restore::plan::{ObjectAction, ObjectId, ObjectRestoreOptions, gitops_warnings};
+use past::FetchedObjects;
+use queries::BEFORE_DELETION;
 use render::{print_event, qualified_name};
 use std::path::Path;
 use text::causes::with_causes;
-use wanted::{is_named, missing, named_volumes, namespace_of, one_by_one, widened};
+use wanted::{
+    is_partial_selection, missing_names, named_volumes, selected_namespace, split_by_name,
+    with_dependencies,
+};
 
 const NOT_APPLIED: &str = "No changes were made. Run again with --yes to apply this plan.";
 
@@ -33,7 +36,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     runtime()?.block_on(async {
         let (config, client) = args.nodes.cluster.config_and_client().await?;
         let address = config.cluster_url.to_string();
-        let api = &mut Api::new(client.clone());
+        let api = &mut DynamicClient::new(client.clone());
         let history = &NodeHistory {
             nodes: &args.nodes,
             client,
@@ -46,26 +49,35 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
 }
 
 /// Reads the requested objects from the backup servers.
-async fn read(args: &Args, history: &NodeHistory<'_>, namespace: &str) -> anyhow::Result<Past> {
-    let when = WhenArgs {
+async fn read_past_objects(
+    args: &Args,
+    history: &NodeHistory<'_>,
+    namespace: &str,
+) -> anyhow::Result<FetchedObjects> {
+    let when = PointInTimeArgs {
         at: args.at_revision.is_none().then(|| args.at.clone()),
         at_revision: args.at_revision,
     };
     // Each object has its own deletion time.
     let questions = match when.at.as_deref() == Some(BEFORE_DELETION) {
-        true => one_by_one(&args.which),
+        true => split_by_name(&args.which),
         false => vec![args.which.clone()],
     };
     let (mut answers, mut unanswered) = (Vec::new(), Vec::new());
     for which in &questions {
-        let command = get_command(&widened(which)?, &when, namespace)?;
-        match args.nodes.ask(&history.client, &command).await {
+        let command = get_command(&with_dependencies(which)?, &when, namespace)?;
+        match args.nodes.query_nodes(&history.client, &command).await {
             Ok(lines) => {
-                let mut answer = Past::of(lines);
+                let mut answer = FetchedObjects::from_lines(lines);
                 // Read the claims as of this response, because they may have been deleted later.
-                if is_named(which) {
-                    cluster::add_claims(history, &mut answer.objects, answer.revision, answer.at)
-                        .await?;
+                if is_partial_selection(which) {
+                    cluster::add_custom_resource_data(
+                        history,
+                        &mut answer.objects,
+                        answer.revision,
+                        answer.at,
+                    )
+                    .await?;
                 }
                 answers.push(answer);
             }
@@ -73,28 +85,28 @@ async fn read(args: &Args, history: &NodeHistory<'_>, namespace: &str) -> anyhow
             Err(problem) => return Err(problem),
         }
     }
-    let mut past = Past::joined(answers);
+    let mut past = FetchedObjects::merge(answers);
     // The API server also stores internal entries that are not named objects.
     past.objects
-        .retain(|object| !Id::of(object).name.is_empty());
+        .retain(|object| !ObjectId::from_object(object).name.is_empty());
     past.problems.extend(unanswered);
     Ok(past)
 }
 
 async fn restore(
     args: &Args,
-    api: &mut Api,
+    api: &mut DynamicClient,
     history: &NodeHistory<'_>,
     address: &str,
     namespace: &str,
 ) -> anyhow::Result<u8> {
-    let here = widened(&args.which)?.namespace;
+    let here = with_dependencies(&args.which)?.namespace;
     let here = here.unwrap_or_else(|| namespace.into());
-    if !is_named(&args.which) {
+    if !is_partial_selection(&args.which) {
         // The query can take minutes, and a deleted namespace's volumes would be gone by then.
-        cluster::retain_volumes_in(api, &here, args.yes, &print_event).await?;
+        cluster::retain_namespace_volumes(api, &here, args.yes, &print_event).await?;
     }
-    let mut past = match read(args, history, namespace).await {
+    let mut past = match read_past_objects(args, history, namespace).await {
         // A mistyped namespace has no history.
         Err(problem) if !cluster::has_namespace(api, &here).await => anyhow::bail!(
             "{}\nNamespace {here} does not currently exist. Check the spelling.",
@@ -102,20 +114,20 @@ async fn restore(
         ),
         read => read?,
     };
-    let missing = missing(&args.which, &past.objects);
+    let missing = missing_names(&args.which, &past.objects);
     if !missing.is_empty() && past.problems.is_empty() {
         let missing = missing.join(", ");
         past.problems
             .push(format!("{missing} did not exist at the requested time"));
     }
-    let wishes = Wishes {
+    let wishes = ObjectRestoreOptions {
         overwrite: args.overwrite.is_some(),
-        whole: args.overwrite == Some(Overwrite::All),
+        whole: args.overwrite == Some(OverwriteMode::All),
         include: args.include.clone(),
         with_status: args.with_status,
         volumes: named_volumes(&args.which),
     };
-    let whole_namespace = namespace_of(&args.which);
+    let whole_namespace = selected_namespace(&args.which);
     let options = PlanOptions {
         wishes,
         at: past.at,
@@ -123,7 +135,7 @@ async fn restore(
         retain_volumes: args.yes,
         keep_originals: args.output.is_some(),
     };
-    let RestorePlan {
+    let ValidatedRestorePlan {
         plan,
         live,
         originals,
@@ -134,10 +146,10 @@ async fn restore(
     } = cluster::plan_restore(api, history, past.objects, &options, &print_event).await?;
     past.problems.extend(forbidden);
     if let Some(originals) = originals {
-        let manifests = cluster::manifests(originals, &plan, &print_event);
+        let manifests = cluster::export_manifests(originals, &plan, &print_event);
         output::print(&render::manifests_yaml(&manifests)?);
     } else {
-        output::print(&format!("{}\n", args.nodes.cluster.described().await));
+        output::print(&format!("{}\n", args.nodes.cluster.describe_target().await));
         output::print(&render::restore_plan(&plan, past.at));
         let changes: String = changes.iter().map(changes::diff).collect();
         output::print(&changes);
@@ -152,18 +164,18 @@ async fn restore(
         output::note(problem);
     }
     if let Some((namespace, at)) = options.namespace.zip(past.at)
-        && let Some(earlier) = cluster::earlier_deletion(history, namespace, at).await
+        && let Some(earlier) = cluster::check_earlier_deletion(history, namespace, at).await
     {
         output::note(&earlier.to_string());
     }
     if let Some(emptied) = emptied {
         output::note(&emptied.to_string());
     }
-    if args.overwrite.is_some() && !is_named(&args.which) {
+    if args.overwrite.is_some() && !is_partial_selection(&args.which) {
         output::note("objects created after the recovery point will not be deleted");
     }
     let applications = cluster::argo_applications(api, &print_event).await;
-    for managed in managers(&plan.items, &applications) {
+    for managed in gitops_warnings(&plan.items, &applications) {
         output::note(&format!(
             "{} manages {} of these objects and may revert or delete them. {}",
             output::one_line(&managed.manager),
@@ -171,7 +183,7 @@ async fn restore(
             managed.advice
         ));
     }
-    let is_empty = |action: &Action| matches!(action, Action::LeaveOut(_));
+    let is_empty = |action: &ObjectAction| matches!(action, ObjectAction::LeaveOut(_));
     if plan.items.iter().all(|item| is_empty(&item.action)) {
         let is_for_a_person = plan.items.iter().any(|item| !item.notes.is_empty());
         output::note(match is_for_a_person {
@@ -179,17 +191,17 @@ async fn restore(
             false => "nothing to restore",
         });
         return Ok(match missing.is_empty() {
-            true => exit_code::DONE,
-            false => exit_code::FAILED,
+            true => exit_code::SUCCESS,
+            false => exit_code::FAILURE,
         });
     }
     if args.output.is_some() {
         return Ok(match past.problems.is_empty() {
-            true => exit_code::DONE,
-            false => exit_code::FAILED,
+            true => exit_code::SUCCESS,
+            false => exit_code::FAILURE,
         });
     }
-    match cluster::irreversible(history, &plan, &live, &print_event).await {
+    match cluster::find_irreversible(history, &plan, &live, &print_event).await {
         Ok(all) => {
             for id in all {
                 output::note(&format!(
@@ -205,13 +217,13 @@ async fn restore(
             with_causes(&problem)
         )),
     }
-    if let Some(warning) = cluster::too_large(history, &plan).await {
+    if let Some(warning) = cluster::check_etcd_capacity(history, &plan).await {
         output::note(&warning.to_string());
     }
     output::note(&render::summary(&plan));
     if !args.yes {
         output::note(NOT_APPLIED);
-        return Ok(exit_code::DONE);
+        return Ok(exit_code::SUCCESS);
     }
     let outcome = cluster::apply(api, &plan, address, &print_event).await;
     render::print_outcome(&outcome);
@@ -220,29 +232,29 @@ async fn restore(
     }
     Ok(
         match outcome.failed.is_empty() && past.problems.is_empty() {
-            true => exit_code::DONE,
-            false => exit_code::FAILED,
+            true => exit_code::SUCCESS,
+            false => exit_code::FAILURE,
         },
     )
 }
 
 async fn undo(
     args: &Args,
-    api: &mut Api,
+    api: &mut DynamicClient,
     history: &NodeHistory<'_>,
     address: &str,
     file: Option<&Path>,
 ) -> anyhow::Result<u8> {
     let plan = cluster::plan_undo(api, history, file, address, &print_event).await?;
-    output::print(&format!("{}\n", args.nodes.cluster.described().await));
+    output::print(&format!("{}\n", args.nodes.cluster.describe_target().await));
     output::print(&render::undo_plan(&plan));
-    match (plan.delete.len(), plan.reverts()) {
+    match (plan.delete.len(), plan.revert_count()) {
         (0, 0) => output::note("nothing to undo"),
         (deletes, reverts) => output::note(&format!("{deletes} to delete, {reverts} to revert")),
     }
     if !args.yes {
         output::note(NOT_APPLIED);
-        return Ok(exit_code::DONE);
+        return Ok(exit_code::SUCCESS);
     }
     let outcome = cluster::undo(api, plan, &print_event).await?;
     output::print(&format!(
@@ -253,8 +265,8 @@ async fn undo(
         output::error(&format!("{}: {problem}", qualified_name(id)));
     }
     let code = match outcome.failed.is_empty() {
-        true => exit_code::DONE,
-        false => exit_code::FAILED,
+        true => exit_code::SUCCESS,
+        false => exit_code::FAILURE,
     };
     outcome.finish()?;
     Ok(code)

@@ -1,21 +1,23 @@
 //! Answers the history queries of a restore by asking the backup servers on the nodes.
 
-use super::past::Past;
-use crate::commands::objects::in_cluster::NodesArgs;
+use super::past::FetchedObjects;
+use crate::commands::objects::in_cluster::NodeSelectionArgs;
 use crate::commands::objects::in_cluster::{get_command, log_command};
-use queries::line::Line;
-use crate::commands::objects::which::{WhenArgs, WhichArgs};
+use crate::commands::objects::which::{ObjectSelectorArgs, PointInTimeArgs};
 use kube::Client;
+use object_restore::cluster::{
+    HistoryError, ObjectHistory, ObjectLog, ObjectLogEntry, PastObjects, PointInTime,
+};
 use queries::BEFORE_DELETION;
-use object_restore::cluster::{Found, History, HistoryError, Log, LogEntry, PointInTime};
+use queries::line::ResultLine;
 
 pub(super) struct NodeHistory<'n> {
-    pub(super) nodes: &'n NodesArgs,
+    pub(super) nodes: &'n NodeSelectionArgs,
     pub(super) client: Client,
 }
 
-fn which(what: &[String], namespace: Option<&str>) -> WhichArgs {
-    WhichArgs {
+fn selector_args(what: &[String], namespace: Option<&str>) -> ObjectSelectorArgs {
+    ObjectSelectorArgs {
         what: what.to_vec(),
         namespace: namespace.map(str::to_string),
         all_namespaces: false,
@@ -23,34 +25,38 @@ fn which(what: &[String], namespace: Option<&str>) -> WhichArgs {
     }
 }
 
-impl History for NodeHistory<'_> {
+impl ObjectHistory for NodeHistory<'_> {
     async fn get(
         &self,
         what: &[String],
         namespace: Option<&str>,
         when: PointInTime,
-    ) -> Result<Found, HistoryError> {
+    ) -> Result<PastObjects, HistoryError> {
         let (at, at_revision, default_namespace) = match when {
             PointInTime::Latest => (None, None, ""),
             PointInTime::Time(at) => (Some(at.to_string()), None, ""),
             PointInTime::Revision(revision) => (None, Some(revision), "default"),
             PointInTime::BeforeDeletion => (Some(BEFORE_DELETION.into()), None, ""),
         };
-        let when = WhenArgs { at, at_revision };
-        let command = get_command(&which(what, namespace), &when, default_namespace)?;
-        let Past {
+        let when = PointInTimeArgs { at, at_revision };
+        let command = get_command(&selector_args(what, namespace), &when, default_namespace)?;
+        let FetchedObjects {
             objects, problems, ..
-        } = Past::of(self.nodes.ask(&self.client, &command).await?);
-        Ok(Found { objects, problems })
+        } = FetchedObjects::from_lines(self.nodes.query_nodes(&self.client, &command).await?);
+        Ok(PastObjects { objects, problems })
     }
 
-    async fn log(&self, what: &[String], namespace: Option<&str>) -> Result<Log, HistoryError> {
-        let command = log_command(&which(what, namespace));
-        let mut log = Log::default();
-        for line in self.nodes.ask(&self.client, &command).await? {
+    async fn log(
+        &self,
+        what: &[String],
+        namespace: Option<&str>,
+    ) -> Result<ObjectLog, HistoryError> {
+        let command = log_command(&selector_args(what, namespace));
+        let mut log = ObjectLog::default();
+        for line in self.nodes.query_nodes(&self.client, &command).await? {
             match line {
-                Line::Reach { since, .. } => log.since = log.since.or(Some(since)),
-                Line::Event(event) => log.entries.push(LogEntry {
+                ResultLine::Reach { since, .. } => log.since = log.since.or(Some(since)),
+                ResultLine::Event(event) => log.entries.push(ObjectLogEntry {
                     name: event.name,
                     at: event.at,
                     what: event.what,
@@ -63,9 +69,13 @@ impl History for NodeHistory<'_> {
     }
 
     async fn free_bytes(&self) -> Option<u64> {
-        let lines = self.nodes.ask(&self.client, &queries::remote::command::top()).await.ok()?;
+        let lines = self
+            .nodes
+            .query_nodes(&self.client, &queries::remote::command::top())
+            .await
+            .ok()?;
         lines.iter().find_map(|line| match line {
-            Line::Top(top) => top.database.as_ref()?.room_bytes(),
+            ResultLine::Top(top) => top.database.as_ref()?.headroom_bytes(),
             _ => None,
         })
     }

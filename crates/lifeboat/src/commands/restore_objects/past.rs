@@ -1,13 +1,15 @@
 //! Collects the objects from a backup server's response.
 
 use jiff::Timestamp;
-use object_restore::plan::Id;
-use queries::line::{Line, display_name, earlier_state, incomplete, unknown_state};
+use object_restore::plan::ObjectId;
+use queries::line::{
+    ResultLine, display_name, earlier_state_warning, incomplete_message, unknown_state_message,
+};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
 /// Objects as of a point in time.
-pub(super) struct Past {
+pub(super) struct FetchedObjects {
     pub(super) objects: Vec<Value>,
     pub(super) at: Option<Timestamp>,
     /// The revision at that time, if it belongs to the current incarnation.
@@ -18,10 +20,10 @@ pub(super) struct Past {
     pub(super) problems: Vec<String>,
 }
 
-impl Past {
+impl FetchedObjects {
     /// Merges responses. If an object appears in several, the first wins.
-    pub(super) fn joined(answers: Vec<Past>) -> Self {
-        let mut joined = Past {
+    pub(super) fn merge(answers: Vec<FetchedObjects>) -> Self {
+        let mut joined = FetchedObjects {
             objects: Vec::new(),
             at: None,
             revision: None,
@@ -34,14 +36,14 @@ impl Past {
             joined.warning = joined.warning.or(answer.warning);
             joined.problems.extend(answer.problems);
             let objects = answer.objects.into_iter();
-            let new = objects.filter(|object| known.insert(Id::of(object)));
+            let new = objects.filter(|object| known.insert(ObjectId::from_object(object)));
             joined.objects.extend(new);
         }
         joined
     }
 
-    pub(super) fn of(lines: Vec<Line>) -> Self {
-        let mut past = Past {
+    pub(super) fn from_lines(lines: Vec<ResultLine>) -> Self {
+        let mut past = FetchedObjects {
             objects: Vec::new(),
             at: None,
             revision: None,
@@ -50,22 +52,22 @@ impl Past {
         };
         for line in lines {
             match line {
-                Line::AsOf {
+                ResultLine::AsOf {
                     at,
                     revision,
                     life,
                     unrecorded,
                     ..
                 } => {
-                    past.warning = unrecorded.as_deref().map(earlier_state);
+                    past.warning = unrecorded.as_deref().map(earlier_state_warning);
                     past.at = at;
                     past.revision = Some(revision).filter(|_| life.is_none());
                 }
-                Line::Object {
+                ResultLine::Object {
                     object, unknown, ..
                 } => {
                     if !unknown.is_empty() {
-                        let id = Id::of(&object);
+                        let id = ObjectId::from_object(&object);
                         past.problems.push(format!(
                             "{id} has fields that this version of etcd-lifeboat does not \
                              recognize; they will not be restored"
@@ -73,18 +75,20 @@ impl Past {
                     }
                     past.objects.push(object);
                 }
-                Line::Unreadable { name, reason } => {
+                ResultLine::Unreadable { name, reason } => {
                     let name = display_name(&name);
                     past.problems
                         .push(format!("cannot restore {name}: {reason}"));
                 }
-                Line::Unsure { names, count } => past.problems.push(unknown_state(&names, count)),
-                Line::Incomplete { of } => past.problems.push(incomplete(&of)),
-                Line::Event(_)
-                | Line::Gap { .. }
-                | Line::Reach { .. }
-                | Line::Top(_)
-                | Line::UpgradeCheck(_) => {}
+                ResultLine::Unsure { names, count } => {
+                    past.problems.push(unknown_state_message(&names, count))
+                }
+                ResultLine::Incomplete { of } => past.problems.push(incomplete_message(&of)),
+                ResultLine::Event(_)
+                | ResultLine::Gap { .. }
+                | ResultLine::Reach { .. }
+                | ResultLine::Top(_)
+                | ResultLine::UpgradeCheck(_) => {}
             }
         }
         past

@@ -3,30 +3,32 @@
 use super::changes::diff;
 use crate::cli::ask::report_step;
 use crate::cli::output;
-use crate::commands::objects::print::{for_reader, yaml};
+use crate::commands::objects::print::{escape_if_terminal, yaml};
 use jiff::Timestamp;
-use object_restore::cluster::{Event, Manifest, Outcome, UndoPlan, counted_kind};
-use object_restore::plan::{Action, Id, Item, Plan};
+use object_restore::cluster::{
+    ApplyOutcome, ExportedManifest, ObjectRestoreEvent, UndoPlan, counted_kind,
+};
+use object_restore::plan::{ObjectAction, ObjectId, ObjectRestorePlan, PlanItem};
 use std::collections::BTreeMap;
 use text::shell::ShellCommand;
-use text::time::local;
+use text::time::format_local;
 
 /// Renders the planned actions and the reasons for skipping the other objects.
-pub(super) fn restore_plan(plan: &Plan, at: Option<Timestamp>) -> String {
+pub(super) fn restore_plan(plan: &ObjectRestorePlan, at: Option<Timestamp>) -> String {
     let mut text = String::new();
     if let Some(at) = at {
-        text += &format!("Restore plan for objects as of {}:\n", local(at));
+        text += &format!("Restore plan for objects as of {}:\n", format_local(at));
     }
     let mut reasons: BTreeMap<&str, BTreeMap<&str, usize>> = BTreeMap::new();
     let mut rows = Vec::new();
     for item in &plan.items {
         let what = match &item.action {
-            Action::Create => "create",
-            Action::Overwrite => "overwrite",
-            Action::Patch(_) => "patch",
+            ObjectAction::Create => "create",
+            ObjectAction::Overwrite => "overwrite",
+            ObjectAction::Patch(_) => "patch",
             // The notes describe manual steps, so the object gets its own row.
-            Action::LeaveOut(_) if !item.notes.is_empty() => "skip",
-            Action::LeaveOut(reason) => {
+            ObjectAction::LeaveOut(_) if !item.notes.is_empty() => "skip",
+            ObjectAction::LeaveOut(reason) => {
                 let kind = item.id.kind.as_str();
                 // Nobody expects Events to be restored, so they need no explanation.
                 let is_event = kind == "Event" && !item.id.is_custom();
@@ -72,7 +74,7 @@ pub(super) fn restore_plan(plan: &Plan, at: Option<Timestamp>) -> String {
     text
 }
 
-pub(super) fn print_outcome(outcome: &Outcome) {
+pub(super) fn print_outcome(outcome: &ApplyOutcome) {
     output::print(&format!(
         "{} created, {} updated\n",
         outcome.created, outcome.changed
@@ -87,17 +89,27 @@ pub(super) fn print_outcome(outcome: &Outcome) {
 }
 
 /// Summarizes the plan in one line.
-pub(super) fn summary(plan: &Plan) -> String {
-    let count = |is: &dyn Fn(&Item) -> bool| plan.items.iter().filter(|item| is(item)).count();
+pub(super) fn summary(plan: &ObjectRestorePlan) -> String {
+    let count = |is: &dyn Fn(&PlanItem) -> bool| plan.items.iter().filter(|item| is(item)).count();
     let parts = [
-        (count(&|item| item.action == Action::Create), "to create"),
         (
-            count(&|item| matches!(item.action, Action::Overwrite | Action::Patch(_))),
+            count(&|item| item.action == ObjectAction::Create),
+            "to create",
+        ),
+        (
+            count(&|item| {
+                matches!(
+                    item.action,
+                    ObjectAction::Overwrite | ObjectAction::Patch(_)
+                )
+            }),
             "to update",
         ),
         (count(&|item| item.is_empty_volume), "with an empty volume"),
         (
-            count(&|item| matches!(item.action, Action::LeaveOut(_)) && !item.notes.is_empty()),
+            count(&|item| {
+                matches!(item.action, ObjectAction::LeaveOut(_)) && !item.notes.is_empty()
+            }),
             "requiring manual action (see the notes)",
         ),
     ];
@@ -108,7 +120,7 @@ pub(super) fn summary(plan: &Plan) -> String {
     parts.join(", ")
 }
 
-pub(super) fn qualified_name(id: &Id) -> String {
+pub(super) fn qualified_name(id: &ObjectId) -> String {
     output::one_line(&match id.namespace.as_str() {
         "" => id.to_string(),
         namespace => format!("{id} in {namespace}"),
@@ -116,7 +128,7 @@ pub(super) fn qualified_name(id: &Id) -> String {
 }
 
 pub(super) fn undo_plan(plan: &UndoPlan) -> String {
-    let row = |what: &str, id: &Id, note: &str| {
+    let row = |what: &str, id: &ObjectId, note: &str| {
         let namespace = match id.namespace.as_str() {
             "" => "-",
             namespace => namespace,
@@ -139,31 +151,31 @@ pub(super) fn undo_plan(plan: &UndoPlan) -> String {
     }
     let mut text = format!(
         "Plan to undo the restore performed at {}:\n",
-        local(plan.restored_at)
+        format_local(plan.restored_at)
     );
     text += &output::table(["ACTION", "NAMESPACE", "OBJECT", "NOTE"], rows);
     text + &plan.changes.iter().map(diff).collect::<String>()
 }
 
-pub(super) fn manifests_yaml(manifests: &[Manifest]) -> anyhow::Result<String> {
+pub(super) fn manifests_yaml(manifests: &[ExportedManifest]) -> anyhow::Result<String> {
     let mut text = String::new();
     for manifest in manifests {
         text += &match manifest {
-            Manifest::Object(object) => format!("---\n{}", yaml(object)?),
-            Manifest::Skipped { id, reason } => {
+            ExportedManifest::Object(object) => format!("---\n{}", yaml(object)?),
+            ExportedManifest::Skipped { id, reason } => {
                 let name = output::one_line(&format!("{id} {}", id.namespace));
                 let reason = reason.map_or_else(String::new, |reason| format!(": {reason}"));
                 format!("# skipped: {name}{reason}\n")
             }
         };
     }
-    Ok(for_reader(text))
+    Ok(escape_if_terminal(text))
 }
 
-pub(super) fn print_event(event: Event<'_>) {
+pub(super) fn print_event(event: ObjectRestoreEvent<'_>) {
     let print = match event {
-        Event::Changed(..) | Event::Adjusted(..) => report_step,
-        Event::VolumeNotRetained { .. } => output::error,
+        ObjectRestoreEvent::Changed(..) | ObjectRestoreEvent::Adjusted(..) => report_step,
+        ObjectRestoreEvent::VolumeNotRetained { .. } => output::error,
         _ => output::note,
     };
     print(&event.to_string());

@@ -1,15 +1,15 @@
 //! Converts the user's selection of objects into queries for the backup servers.
 
-use crate::commands::objects::which::WhichArgs;
-use kubernetes_objects::selection::{ALL, Named, VOLUMES, named};
+use crate::commands::objects::which::ObjectSelectorArgs;
+use kubernetes_objects::selection::{ALL, ResourceArg, VOLUMES, parse_resource_args};
 use serde_json::Value;
 
 const NAMESPACES: [&str; 3] = ["namespace", "namespaces", "ns"];
 
 /// Expands a selection: a namespace includes its contents, and claims need their volumes.
-pub(super) fn widened(which: &WhichArgs) -> anyhow::Result<WhichArgs> {
-    let all = named(&which.what).map_err(anyhow::Error::msg)?;
-    let is_namespace = |one: &&Named| NAMESPACES.contains(&one.kind.to_lowercase().as_str());
+pub(super) fn with_dependencies(which: &ObjectSelectorArgs) -> anyhow::Result<ObjectSelectorArgs> {
+    let all = parse_resource_args(&which.what).map_err(anyhow::Error::msg)?;
+    let is_namespace = |one: &&ResourceArg| NAMESPACES.contains(&one.kind.to_lowercase().as_str());
     let namespaces = all.iter().filter(is_namespace);
     let namespaces: Vec<_> = namespaces.filter_map(|one| one.name.clone()).collect();
     anyhow::ensure!(
@@ -18,7 +18,7 @@ pub(super) fn widened(which: &WhichArgs) -> anyhow::Result<WhichArgs> {
          separate command for each namespace"
     );
     if let Some(name) = namespaces.into_iter().next() {
-        return Ok(WhichArgs {
+        return Ok(ObjectSelectorArgs {
             all_namespaces: false,
             what: vec![format!("namespace/{name}"), ALL.into(), VOLUMES.into()],
             namespace: Some(name),
@@ -39,39 +39,41 @@ pub(super) fn widened(which: &WhichArgs) -> anyhow::Result<WhichArgs> {
     } else {
         what.push(VOLUMES.into());
     }
-    Ok(WhichArgs {
+    Ok(ObjectSelectorArgs {
         what,
         ..which.clone()
     })
 }
 
-pub(super) fn namespace_of(which: &WhichArgs) -> Option<String> {
-    let mut all = named(&which.what).ok()?.into_iter();
+pub(super) fn selected_namespace(which: &ObjectSelectorArgs) -> Option<String> {
+    let mut all = parse_resource_args(&which.what).ok()?.into_iter();
     let namespace = all.find(|one| NAMESPACES.contains(&one.kind.to_lowercase().as_str()));
     namespace?.name
 }
 
 /// Returns whether the selection names kinds or objects rather than a whole namespace.
-pub(super) fn is_named(which: &WhichArgs) -> bool {
-    let all = named(&which.what).unwrap_or_default();
-    let is_wide = |one: &Named| one.kind == ALL || NAMESPACES.contains(&one.kind.as_str());
+pub(super) fn is_partial_selection(which: &ObjectSelectorArgs) -> bool {
+    let all = parse_resource_args(&which.what).unwrap_or_default();
+    let is_wide = |one: &ResourceArg| one.kind == ALL || NAMESPACES.contains(&one.kind.as_str());
     !all.iter().any(is_wide)
 }
 
-pub(super) fn named_volumes(which: &WhichArgs) -> Vec<String> {
+pub(super) fn named_volumes(which: &ObjectSelectorArgs) -> Vec<String> {
     const KINDS: [&str; 3] = ["pv", "persistentvolume", "persistentvolumes"];
-    let all = named(&which.what).unwrap_or_default().into_iter();
+    let all = parse_resource_args(&which.what)
+        .unwrap_or_default()
+        .into_iter();
     let volumes = all.filter(|one| KINDS.contains(&one.kind.to_lowercase().as_str()));
     volumes.filter_map(|one| one.name).collect()
 }
 
 /// Splits a selection of several named objects into one query per object.
-pub(super) fn one_by_one(which: &WhichArgs) -> Vec<WhichArgs> {
-    let all = named(&which.what).unwrap_or_default();
+pub(super) fn split_by_name(which: &ObjectSelectorArgs) -> Vec<ObjectSelectorArgs> {
+    let all = parse_resource_args(&which.what).unwrap_or_default();
     if all.len() < 2 || all.iter().any(|one| one.name.is_none()) {
         return vec![which.clone()];
     }
-    let questions = all.into_iter().map(|one| WhichArgs {
+    let questions = all.into_iter().map(|one| ObjectSelectorArgs {
         what: vec![format!("{}/{}", one.kind, one.name.unwrap_or_default())],
         ..which.clone()
     });
@@ -79,8 +81,10 @@ pub(super) fn one_by_one(which: &WhichArgs) -> Vec<WhichArgs> {
 }
 
 /// Returns the requested names that are not in `past`.
-pub(super) fn missing(which: &WhichArgs, past: &[Value]) -> Vec<String> {
-    let all = named(&which.what).unwrap_or_default().into_iter();
+pub(super) fn missing_names(which: &ObjectSelectorArgs, past: &[Value]) -> Vec<String> {
+    let all = parse_resource_args(&which.what)
+        .unwrap_or_default()
+        .into_iter();
     let missing = all.filter_map(|one| {
         let name = one.name?;
         let is_there = past
@@ -96,8 +100,8 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn which(what: &[&str]) -> WhichArgs {
-        WhichArgs {
+    fn which(what: &[&str]) -> ObjectSelectorArgs {
+        ObjectSelectorArgs {
             what: what.iter().map(|one| (*one).to_string()).collect(),
             namespace: Some("shop".into()),
             all_namespaces: false,
@@ -106,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn names_mean_the_same_with_and_without_a_slash() {
+    fn names_are_equivalent_with_and_without_slash() {
         for (what, wider) in [
             (&["all"][..], &["all,persistentvolumes"][..]),
             (&["pvc"], &["pvc,persistentvolumes"]),
@@ -117,25 +121,32 @@ mod tests {
                 &["cm/web", "secret/web", "persistentvolumes"],
             ),
         ] {
-            assert_eq!(widened(&which(what)).unwrap().what, wider, "{what:?}");
+            assert_eq!(
+                with_dependencies(&which(what)).unwrap().what,
+                wider,
+                "{what:?}"
+            );
         }
         for what in [&["namespace", "new"][..], &["ns/new"]] {
-            let wider = widened(&which(what)).unwrap();
+            let wider = with_dependencies(&which(what)).unwrap();
             assert_eq!(wider.what, ["namespace/new", "all", "persistentvolumes"]);
             assert_eq!(wider.namespace.as_deref(), Some("new"));
         }
         let mut everywhere = which(&["ns/new"]);
         everywhere.all_namespaces = true;
-        assert!(!widened(&everywhere).unwrap().all_namespaces);
+        assert!(!with_dependencies(&everywhere).unwrap().all_namespaces);
         for wrong in [&["cm/"][..], &["ns/a", "ns/b"], &["ns/a", "cm/b"]] {
-            assert!(widened(&which(wrong)).is_err(), "{wrong:?}");
+            assert!(with_dependencies(&which(wrong)).is_err(), "{wrong:?}");
         }
     }
 
     #[test]
-    fn a_name_that_never_existed_is_named() {
+    fn nonexistent_name_is_reported() {
         let past = [json!({"metadata": {"name": "web"}})];
-        assert_eq!(missing(&which(&["cm", "web", "typo"]), &past), ["cm/typo"]);
-        assert!(missing(&which(&["all"]), &[]).is_empty());
+        assert_eq!(
+            missing_names(&which(&["cm", "web", "typo"]), &past),
+            ["cm/typo"]
+        );
+        assert!(missing_names(&which(&["all"]), &[]).is_empty());
     }
 }

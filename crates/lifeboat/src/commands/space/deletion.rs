@@ -1,33 +1,37 @@
 //! Asks for confirmation of `space --delete` and shows its progress.
 
-use super::report::Deletable;
-use crate::cli::ask::{Consent, report_step};
+use super::report::DeletableKind;
+use crate::cli::ask::{Confirmation, report_step};
 use crate::cli::output;
 use anyhow::Context;
-use etcd_space::delete_objects::{self, Event, Flood};
-use etcd_space::plan::Deletion;
+use etcd_space::delete_objects::{self, BulkDeleteEvent, DeletionCandidates};
+use etcd_space::plan::DeletableResource;
 use kube::Client;
 use std::collections::BTreeMap;
 use text::escape::counted;
 use text::shell::ShellCommand;
 
-fn print_event(event: Event) {
+fn print_event(event: BulkDeleteEvent) {
     let print = match event {
-        Event::Counting(_) | Event::Progress { .. } | Event::Deleted { .. } => report_step,
-        Event::NoSuchKind(_) | Event::SkippedNewer(_) | Event::SomeFailed { .. } => output::note,
+        BulkDeleteEvent::Counting(_)
+        | BulkDeleteEvent::Progress { .. }
+        | BulkDeleteEvent::Deleted { .. } => report_step,
+        BulkDeleteEvent::NoSuchKind(_)
+        | BulkDeleteEvent::SkippedNewer(_)
+        | BulkDeleteEvent::SomeFailed { .. } => output::note,
     };
     print(&event.to_string());
 }
 
 /// Counts the objects, asks the user to type the count, and deletes them once `back_up` succeeds.
 /// Returns the kinds that had objects.
-pub(super) async fn delete(
+pub(super) async fn confirm_and_delete(
     client: &Client,
-    wanted: &[Deletion],
-    known: &[Deletable],
-    (cluster, consent): (&str, Consent),
+    wanted: &[DeletableResource],
+    known: &[DeletableKind],
+    (cluster, consent): (&str, Confirmation),
     back_up: impl Future<Output = anyhow::Result<()>>,
-) -> anyhow::Result<Vec<Flood>> {
+) -> anyhow::Result<Vec<DeletionCandidates>> {
     if wanted.is_empty() {
         return Ok(Vec::new());
     }
@@ -39,7 +43,7 @@ pub(super) async fn delete(
         output::note("There is nothing to delete.");
         return Ok(floods);
     }
-    consent.ask_for(
+    consent.confirm_word(
         "the number of objects",
         &objects.to_string(),
         &format!(
@@ -66,12 +70,12 @@ pub(super) async fn delete(
     Ok(floods)
 }
 
-fn writers(floods: &[Flood]) -> BTreeMap<&'static str, &'static str> {
+fn writers(floods: &[DeletionCandidates]) -> BTreeMap<&'static str, &'static str> {
     let writers = floods.iter().filter_map(|flood| flood.deletion.writer);
     writers.collect()
 }
 
-fn table(floods: &[Flood], known: &[Deletable]) -> String {
+fn table(floods: &[DeletionCandidates], known: &[DeletableKind]) -> String {
     let rows = floods.iter().map(|flood| {
         let kind = flood.deletion.kind();
         let size = known.iter().find(|one| one.kind == kind);
@@ -85,7 +89,7 @@ fn table(floods: &[Flood], known: &[Deletable]) -> String {
     output::table(["TO DELETE", "SIZE", "SKIPPED (FINALIZERS)", "KIND"], rows)
 }
 
-pub(super) fn tell_way_back(floods: &[Flood]) {
+pub(super) fn print_restore_hint(floods: &[DeletionCandidates]) {
     let kinds = floods.iter().filter(|flood| flood.deletion.comes_back);
     let lines: Vec<_> = kinds
         .map(|flood| {

@@ -1,11 +1,11 @@
 //! Defines the flags shared by `etcd-lifeboat space` and `kubectl lifeboat space`.
 
 #[cfg(feature = "kubernetes")]
-use etcd_space::plan::{Deletion, Stays, deletion};
+use etcd_space::plan::{DeletableResource, DeletionRefusal, check_deletable};
 use std::time::Duration;
 
 #[derive(Debug, Clone, clap::Args)]
-pub(super) struct HowArgs {
+pub(super) struct SpaceFlags {
     /// Reclaim space and clear the NOSPACE alarm
     #[arg(long)]
     pub(super) free: bool,
@@ -44,11 +44,11 @@ pub(super) struct HowArgs {
 }
 
 #[cfg(feature = "kubernetes")]
-impl HowArgs {
-    pub(super) fn deletions(&self) -> Result<Vec<Deletion>, Stays> {
+impl SpaceFlags {
+    pub(super) fn deletions(&self) -> Result<Vec<DeletableResource>, DeletionRefusal> {
         let mut all = Vec::new();
         for kind in &self.delete {
-            let deletion = deletion(kind)?;
+            let deletion = check_deletable(kind)?;
             if !all.contains(&deletion) {
                 all.push(deletion);
             }
@@ -57,7 +57,7 @@ impl HowArgs {
     }
 
     /// Returns the arguments for a read-only `space` on a node.
-    pub(super) fn look_command(&self) -> Vec<String> {
+    pub(super) fn inspect_command(&self) -> Vec<String> {
         let mut command = vec![
             "space".to_string(),
             "--output=json".into(),
@@ -72,7 +72,7 @@ impl HowArgs {
 
     /// Returns the arguments for `space --free` on a node, once the user has confirmed locally.
     pub(super) fn free_command(&self) -> Vec<String> {
-        let mut command = self.look_command();
+        let mut command = self.inspect_command();
         command.extend(["--free".into(), "--yes".into()]);
         command.push(format!("--watch-for={}s", self.watch_for.as_secs()));
         if self.without_backup {

@@ -2,20 +2,20 @@
 //!
 //! During a NOSPACE alarm no new pod can start, but existing pods keep running.
 
-use super::deletion::{delete, tell_way_back};
-use super::flags::HowArgs;
-use super::report::{Report, overview};
-use crate::cli::ask::Consent;
+use super::deletion::{confirm_and_delete, print_restore_hint};
+use super::flags::SpaceFlags;
+use super::report::{SpaceReport, overview};
+use crate::cli::ask::Confirmation;
 use crate::cli::exit_code;
 use crate::cli::output::{self, Format};
 use crate::cli::runtime::runtime;
-use crate::commands::objects::in_cluster::NodesArgs;
+use crate::commands::objects::in_cluster::NodeSelectionArgs;
 use anyhow::{anyhow, bail};
-use etcd_space::remote::BackupServer;
+use etcd_space::remote::RemoteSpaceClient;
 use text::causes::with_causes;
 use text::shell::ShellCommand;
 
-const FREE: &str = "kubectl lifeboat space --free";
+const FREE_COMMAND: &str = "kubectl lifeboat space --free";
 
 /// Show etcd's space usage, and recover from a NOSPACE alarm
 ///
@@ -38,15 +38,15 @@ Examples:
 Exit codes: 0 etcd accepts writes, 1 space must be freed or a step failed, 2 usage error.")]
 pub(crate) struct Args {
     #[command(flatten)]
-    how: HowArgs,
+    how: SpaceFlags,
     /// Output format
     #[arg(short, long, value_enum, default_value = "table")]
     output: Format,
     #[command(flatten)]
-    nodes: NodesArgs,
+    nodes: NodeSelectionArgs,
 }
 
-fn on_a_node(problem: &anyhow::Error, how: &HowArgs) -> anyhow::Error {
+fn suggest_running_on_node(problem: &anyhow::Error, how: &SpaceFlags) -> anyhow::Error {
     let command = ShellCommand::new("etcd-lifeboat space")
         .flag_if(how.free, "--free")
         .options("--delete", &how.delete);
@@ -60,7 +60,7 @@ fn on_a_node(problem: &anyhow::Error, how: &HowArgs) -> anyhow::Error {
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let deletions = args.how.deletions()?;
     runtime()?.block_on(async {
-        let cluster = args.nodes.cluster.described().await;
+        let cluster = args.nodes.cluster.describe_target().await;
         match args.output {
             Format::Table => output::print(&format!("{cluster}\n")),
             Format::Json => output::note(&cluster),
@@ -71,47 +71,49 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         };
         let client = looked
             .await
-            .map_err(|problem| on_a_node(&problem, &args.how))?;
-        let look = args.how.look_command();
+            .map_err(|problem| suggest_running_on_node(&problem, &args.how))?;
+        let look = args.how.inspect_command();
         let first = async {
             let nodes = args.nodes.servers(&client).nodes().await?;
-            anyhow::Ok(BackupServer::first(&client, nodes, &look, &output::note).await?)
+            anyhow::Ok(
+                RemoteSpaceClient::first_available(&client, nodes, &look, &output::note).await?,
+            )
         };
-        let (server, report): (_, Report) = first
+        let (server, report): (_, SpaceReport) = first
             .await
-            .map_err(|problem| on_a_node(&problem, &args.how))?;
+            .map_err(|problem| suggest_running_on_node(&problem, &args.how))?;
         if !args.how.free {
-            return show(&args, &server, &report);
+            return print_report(&args, &server, &report);
         }
         let mut floods = Vec::new();
-        let consent = Consent {
+        let consent = Confirmation {
             is_given: args.how.yes,
         };
-        if !report.is_well() || !deletions.is_empty() {
+        if !report.is_healthy() || !deletions.is_empty() {
             let shown = match deletions.is_empty() {
-                true => told(&server, &report),
+                true => render_report(&server, &report),
                 false => overview(&report.facts, &server.node) + &report.caveats_text(),
             };
             output::note(shown.trim_end());
             let is_refused = !report.refusals.is_empty() && !report.refusals_can_pass;
             let is_forbidden = is_refused || !report.delete_first.is_empty();
             if deletions.is_empty() && is_forbidden {
-                return Ok(exit_code::FAILED);
+                return Ok(exit_code::FAILURE);
             }
             let asked_as = (cluster.as_str(), consent);
             let known = &report.deletable;
             let back_up = async { Ok(server.back_up().await?) };
-            floods = delete(&client, &deletions, known, asked_as, back_up).await?;
+            floods = confirm_and_delete(&client, &deletions, known, asked_as, back_up).await?;
             // Confirming a deletion also confirms the remaining steps.
-            if floods.is_empty() && !report.is_well() {
+            if floods.is_empty() && !report.is_healthy() {
                 confirm(consent, &cluster, &report)?;
             }
         }
         let free = args.how.free_command();
         let freed = tokio::select! {
-            freed = server.free(&free) => freed,
+            freed = server.reclaim(&free) => freed,
             _ = tokio::signal::ctrl_c() => {
-                tell_way_back(&floods);
+                print_restore_hint(&floods);
                 bail!(
                     "interrupted, but the operation is still running on node {}. To check its \
                      progress, run: kubectl lifeboat space",
@@ -123,38 +125,42 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             Ok(report) => report,
             Err(problem) => {
                 // The attempt may have revealed that the live objects alone exceed the quota.
-                let now = server.inspect::<Report>(&look).await;
+                let now = server.inspect::<SpaceReport>(&look).await;
                 if let Ok(report) = now
                     && !report.delete_first.is_empty()
                 {
-                    output::note(&report.text(FREE));
+                    output::note(&report.render(FREE_COMMAND));
                 }
                 bail!("{}: {}", server.node, with_causes(&problem));
             }
         };
-        let code = show(&args, &server, &report)?;
-        tell_way_back(&floods);
+        let code = print_report(&args, &server, &report)?;
+        print_restore_hint(&floods);
         Ok(code)
     })
 }
 
-fn told(server: &BackupServer<'_>, report: &Report) -> String {
-    overview(&report.facts, &server.node) + &report.text(FREE)
+fn render_report(server: &RemoteSpaceClient<'_>, report: &SpaceReport) -> String {
+    overview(&report.facts, &server.node) + &report.render(FREE_COMMAND)
 }
 
-fn show(args: &Args, server: &BackupServer<'_>, report: &Report) -> anyhow::Result<u8> {
+fn print_report(
+    args: &Args,
+    server: &RemoteSpaceClient<'_>,
+    report: &SpaceReport,
+) -> anyhow::Result<u8> {
     output::print(&match args.output {
         Format::Json => output::json(report)?,
-        Format::Table => told(server, report),
+        Format::Table => render_report(server, report),
     });
     Ok(report.exit_code())
 }
 
-fn confirm(consent: Consent, cluster: &str, report: &Report) -> anyhow::Result<()> {
+fn confirm(consent: Confirmation, cluster: &str, report: &SpaceReport) -> anyhow::Result<()> {
     let facts = &report.facts;
     let here = facts.members.iter().find(|member| member.is_here);
-    let here = here.map_or_else(String::new, |member| facts.name_of(member.id));
-    consent.ask(
+    let here = here.map_or_else(String::new, |member| facts.member_name(member.id));
+    consent.confirm_member(
         &output::one_line(&here),
         &format!(
             "{cluster}\nThis will run the steps above on the live etcd cluster. A member stops \

@@ -1,33 +1,38 @@
 //! Implements `etcd-lifeboat space`.
 
 #[cfg(feature = "kubernetes")]
-use super::deletion::{delete, tell_way_back};
-use super::flags::HowArgs;
-use super::report::{Report, overview};
-use crate::cli::ask::Consent;
+use super::deletion::{confirm_and_delete, print_restore_hint};
+use super::flags::SpaceFlags;
+use super::report::{SpaceReport, overview};
+use crate::cli::ask::Confirmation;
 use crate::cli::exit_code;
 use crate::cli::flags::node::NodeArgs;
 use crate::cli::output::{self, Format};
 use crate::cli::runtime::runtime;
-use crate::commands::cluster_restore::terminal::Terminal;
+use crate::commands::cluster_restore::terminal::TerminalConsole;
 use crate::commands::objects::top;
-use crate::commands::objects::which::PrefixArgs;
-use queries::line::Top;
+use crate::commands::objects::which::EtcdPrefixArgs;
 use etcd_space::SpaceError;
 #[cfg(feature = "kubernetes")]
-use etcd_space::look_when_running;
-use etcd_space::plan::{Done, Facts, Limits, Live, Refusal};
-use etcd_space::{Options, Place, back_up_before_deletion, free, look, newest_of};
+use etcd_space::inspect_when_running;
+use etcd_space::plan::{
+    ClusterSpace, LiveDataSize, ReclaimLimits, ReclaimProgress, ReclaimRefusal,
+};
+use etcd_space::{
+    ReclaimOptions, SpaceTarget, back_up_before_deletion, inspect_cluster, newest_cluster_backup,
+    reclaim_space,
+};
 #[cfg(feature = "kubernetes")]
-use etcd_space::{delete_objects::Flood, local_api_server};
+use etcd_space::{delete_objects::DeletionCandidates, local_api_server};
 #[cfg(feature = "kubernetes")]
 use host::host_root::HostRoot;
 use policy::metadata::{ON_DEMAND, Trigger};
+use queries::line::TopReport;
 use repository::directory::{DEFAULT_ROOT, Repository};
 use std::mem::ManuallyDrop;
 use std::path::PathBuf;
 
-const FREE: &str = "etcd-lifeboat space --free";
+const FREE_COMMAND: &str = "etcd-lifeboat space --free";
 
 /// Show etcd's space usage, and recover from a NOSPACE alarm
 ///
@@ -52,7 +57,7 @@ Examples:
 Exit codes: 0 etcd accepts writes, 1 space must be freed or a step failed, 2 usage error.")]
 pub(crate) struct Args {
     #[command(flatten)]
-    how: HowArgs,
+    how: SpaceFlags,
     /// Kubeconfig with permission to delete the objects [default: this node's admin credentials and
     /// its own API server]
     #[cfg(feature = "kubernetes")]
@@ -77,20 +82,20 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         output::error(&problem);
         return Ok(exit_code::USAGE);
     }
-    let place = Place {
+    let place = SpaceTarget {
         platform: args.node.platform()?,
-        run: args.node.runs(ON_DEMAND, Trigger::Command)?.main,
+        run: args.node.run_settings(ON_DEMAND, Trigger::Command)?.main,
         backup_path: args.backup_path.clone(),
         quota_bytes: how.quota,
     };
-    let limits = Limits {
+    let limits = ReclaimLimits {
         max_pause_s: how.max_pause,
         disks_have_room: how.disks_have_room,
     };
     // Dropping the runtime would wait for any thread that is blocked on a hung disk.
     let runtime = ManuallyDrop::new(runtime()?);
-    let terminal = |is_given| Terminal {
-        consent: Consent { is_given },
+    let terminal = |is_given| TerminalConsole {
+        consent: Confirmation { is_given },
         print: match args.output {
             Format::Json => |text| output::note(text.trim_end()),
             Format::Table => output::print,
@@ -98,111 +103,128 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     };
     if args.only_back_up {
         runtime.block_on(back_up_before_deletion(&place, &terminal(true)))?;
-        return Ok(exit_code::DONE);
+        return Ok(exit_code::SUCCESS);
     }
     let is_confirmed = how.yes;
     #[cfg(feature = "kubernetes")]
-    let floods = runtime.block_on(delete_first(&args, &place, limits, &terminal(how.yes)))?;
+    let floods = runtime.block_on(delete_requested_objects(
+        &args,
+        &place,
+        limits,
+        &terminal(how.yes),
+    ))?;
     // Confirming a deletion also confirms the remaining steps; the user expects no second prompt.
     #[cfg(feature = "kubernetes")]
     let is_confirmed = is_confirmed || !floods.is_empty();
     let facts = if how.free {
-        let options = Options {
+        let options = ReclaimOptions {
             limits,
             without_backup: how.without_backup,
             watch_for: how.watch_for,
         };
-        match runtime.block_on(free(&place, options, &terminal(is_confirmed))) {
+        match runtime.block_on(reclaim_space(&place, options, &terminal(is_confirmed))) {
             Ok(facts) => facts,
             Err(error) => {
-                if is_of_live_data(&error)
+                if is_caused_by_live_data(&error)
                     && let Format::Table = args.output
-                    && let Ok(facts) = runtime.block_on(look(&place))
+                    && let Ok(facts) = runtime.block_on(inspect_cluster(&place))
                 {
-                    output::note(&report(&place, facts, &Done::default(), limits).text(FREE));
+                    output::note(
+                        &build_report(&place, facts, &ReclaimProgress::default(), limits)
+                            .render(FREE_COMMAND),
+                    );
                 }
                 return Err(error.into());
             }
         }
     } else {
-        runtime.block_on(look(&place))?
+        runtime.block_on(inspect_cluster(&place))?
     };
     if let Format::Table = args.output {
         // Print the overview first, because reading a large backup is slow.
         output::print(&overview(&facts, &place.run.connection.endpoint));
     }
-    let mut done = Done::default();
+    let mut done = ReclaimProgress::default();
     if how.free {
         // Repeating the command would not help a member that is still nearly full.
-        let below_limit = facts.serving().filter(|(_, serving)| !serving.is_full());
+        let below_limit = facts
+            .responding_members()
+            .filter(|(_, serving)| !serving.is_full());
         done.defragmented = below_limit.map(|(member, _)| member.id).collect();
     }
-    let report = report(&place, facts, &done, limits);
+    let report = build_report(&place, facts, &done, limits);
     output::print(&match args.output {
         Format::Json => output::json(&report)?,
-        Format::Table => report.text(FREE),
+        Format::Table => report.render(FREE_COMMAND),
     });
     #[cfg(feature = "kubernetes")]
-    tell_way_back(&floods);
+    print_restore_hint(&floods);
     Ok(report.exit_code())
 }
 
 #[cfg(feature = "kubernetes")]
-async fn delete_first(
+async fn delete_requested_objects(
     args: &Args,
-    place: &Place,
-    limits: Limits,
-    terminal: &Terminal,
-) -> anyhow::Result<Vec<Flood>> {
+    place: &SpaceTarget,
+    limits: ReclaimLimits,
+    terminal: &TerminalConsole,
+) -> anyhow::Result<Vec<DeletionCandidates>> {
     let deletions = args.how.deletions()?;
     if deletions.is_empty() {
         return Ok(Vec::new());
     }
-    let facts = look_when_running(place, terminal).await?;
-    let deletable = report(place, facts, &Done::default(), limits).deletable;
+    let facts = inspect_when_running(place, terminal).await?;
+    let deletable = build_report(place, facts, &ReclaimProgress::default(), limits).deletable;
     let root = HostRoot(args.node.host_root());
     let kubeconfig = args.kubeconfig.as_deref();
-    let warn = |fallback: local_api_server::Fallback| output::note(&fallback.to_string());
+    let warn = |fallback: local_api_server::ApiServerFallback| output::note(&fallback.to_string());
     let (client, target) =
         local_api_server::connect(kubeconfig, place.platform, &root, &warn).await?;
     let described = format!("Target cluster: {target}");
     let back_up = async { Ok(back_up_before_deletion(place, terminal).await?) };
     let asked = (described.as_str(), terminal.consent);
-    delete(&client, &deletions, &deletable, asked, back_up).await
+    confirm_and_delete(&client, &deletions, &deletable, asked, back_up).await
 }
 
-fn is_of_live_data(error: &SpaceError) -> bool {
+fn is_caused_by_live_data(error: &SpaceError) -> bool {
     match error {
-        SpaceError::Refused(refusals) => refusals.iter().any(Refusal::is_of_live_data),
+        SpaceError::Refused(refusals) => {
+            refusals.iter().any(ReclaimRefusal::is_caused_by_live_data)
+        }
         SpaceError::Failed(_) => false,
     }
 }
 
 /// Returns space usage by resource, if this node has a backup.
-fn what_fills(place: &Place) -> Option<Top> {
+fn read_usage(place: &SpaceTarget) -> Option<TopReport> {
     let repository = Repository::open(&place.backup_path).ok()?;
-    top::read(repository, &PrefixArgs::default()).ok()
+    top::read(repository, &EtcdPrefixArgs::default()).ok()
 }
 
 /// Builds the report. Usage comes from the most recent backup and the change log, which can be
 /// slow.
-fn report(place: &Place, mut facts: Facts, done: &Done, limits: Limits) -> Report {
+fn build_report(
+    place: &SpaceTarget,
+    mut facts: ClusterSpace,
+    done: &ReclaimProgress,
+    limits: ReclaimLimits,
+) -> SpaceReport {
     let (mut objects, mut at) = (Vec::new(), None);
-    if let Some((_, record)) = newest_of(place, &facts) {
+    if let Some((_, record)) = newest_cluster_backup(place, &facts) {
         let has_all = facts.revision == Some(record.snapshot.reached_revision());
-        if let Some(top) = what_fills(place) {
+        if let Some(top) = read_usage(place) {
             at = (!has_all).then_some(top.until.max(record.started_at));
             objects = top.all;
         }
-        facts.live = (!objects.is_empty()).then(|| Live {
+        facts.live = (!objects.is_empty()).then(|| LiveDataSize {
             keys: objects.iter().map(|used| used.objects).sum(),
             bytes: objects.iter().map(|used| used.bytes).sum(),
             is_current: facts.revision == Some(record.snapshot.reached_revision()),
             is_limit: facts.revision == Some(record.snapshot.reached_revision()),
         });
     }
-    Report {
+    SpaceReport {
         objects_at: at,
-        ..Report::of(facts, objects, done, limits)
+        ..SpaceReport::new(facts, objects, done, limits)
     }
 }

@@ -2,25 +2,26 @@
 
 use crate::cli::exit_code;
 use crate::cli::output::{self, one_line};
-use queries::line::Used;
-use text::time::local;
 use etcd_space::plan::{
-    Done, Facts, Limits, Refusal, Serving, State, Step, caveats, deletion, refusals, steps,
+    ClusterSpace, MemberAvailability, MemberSpaceStatus, ReclaimLimits, ReclaimProgress,
+    ReclaimRefusal, ReclaimStep, caveats, check_deletable, refusals, remaining_steps,
 };
 use jiff::Timestamp;
-use policy::quota::advice::advice;
+use policy::quota::advice::cleanup_advice;
+use queries::line::ResourceUsage;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use text::shell::ShellCommand;
+use text::time::format_local;
 
-const SHOWN: usize = 8;
+const MAX_LISTED_RESOURCES: usize = 8;
 
 /// The command's output. Scripts depend on its JSON.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Report {
+pub(super) struct SpaceReport {
     pub(super) takes_writes: bool,
     #[serde(flatten)]
-    pub(super) facts: Facts,
+    pub(super) facts: ClusterSpace,
     /// The problems that currently block `--free`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) refusals: Vec<String>,
@@ -31,16 +32,16 @@ pub(super) struct Report {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) caveats: Vec<String>,
     /// The steps of `--free`, in order.
-    pub(super) steps: Vec<Told>,
+    pub(super) steps: Vec<DescribedStep>,
     /// The kinds to delete first, because live objects alone fill etcd.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) delete_first: Vec<String>,
     /// The kinds that may be deleted, according to the most recent backup.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(super) deletable: Vec<Deletable>,
+    pub(super) deletable: Vec<DeletableKind>,
     /// Space usage by resource, according to the most recent backup.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(super) objects: Vec<Used>,
+    pub(super) objects: Vec<ResourceUsage>,
     /// The time that `objects` describes, if etcd has changed since the most recent backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) objects_at: Option<Timestamp>,
@@ -48,7 +49,7 @@ pub(super) struct Report {
 
 /// A kind whose deletion loses only historical records.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct Deletable {
+pub(super) struct DeletableKind {
     /// The kind as kubectl accepts it.
     pub(super) kind: String,
     pub(super) objects: u64,
@@ -56,10 +57,10 @@ pub(super) struct Deletable {
 }
 
 /// Returns the deletable kinds, largest first.
-fn deletable(objects: &[Used]) -> Vec<Deletable> {
-    let mut all: Vec<Deletable> = Vec::new();
+fn deletable_kinds(objects: &[ResourceUsage]) -> Vec<DeletableKind> {
+    let mut all: Vec<DeletableKind> = Vec::new();
     for used in objects {
-        let Ok(deletion) = deletion(&used.resource) else {
+        let Ok(deletion) = check_deletable(&used.resource) else {
             continue;
         };
         let kind = deletion.kind();
@@ -68,7 +69,7 @@ fn deletable(objects: &[Used]) -> Vec<Deletable> {
                 known.objects += used.objects;
                 known.bytes += used.bytes;
             }
-            None => all.push(Deletable {
+            None => all.push(DeletableKind {
                 kind,
                 objects: used.objects,
                 bytes: used.bytes,
@@ -81,8 +82,8 @@ fn deletable(objects: &[Used]) -> Vec<Deletable> {
 
 /// Returns the kinds that take up at least 5% of the live data.
 fn large_kinds<'d>(
-    facts: &Facts,
-    deletable: &'d [Deletable],
+    facts: &ClusterSpace,
+    deletable: &'d [DeletableKind],
 ) -> impl Iterator<Item = &'d String> + use<'d> {
     let all = facts.live.map_or(0, |live| live.bytes);
     let large = deletable.iter().filter(move |one| one.bytes >= all / 20);
@@ -91,49 +92,54 @@ fn large_kinds<'d>(
 
 /// A step with its description, so that steps added by newer versions can still be displayed.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Told {
+pub(super) struct DescribedStep {
     #[serde(flatten)]
     fields: Map<String, Value>,
     text: String,
 }
 
-impl Told {
-    fn of(step: &Step) -> Self {
+impl DescribedStep {
+    fn from_step(step: &ReclaimStep) -> Self {
         let fields = match serde_json::to_value(step) {
             Ok(Value::Object(fields)) => fields,
             _ => Map::new(),
         };
-        Told {
+        DescribedStep {
             fields,
-            text: step.text(),
+            text: step.describe(),
         }
     }
 }
 
-impl Report {
-    pub(super) fn of(facts: Facts, mut objects: Vec<Used>, done: &Done, limits: Limits) -> Self {
-        let deletable = deletable(&objects);
-        objects.truncate(SHOWN);
+impl SpaceReport {
+    pub(super) fn new(
+        facts: ClusterSpace,
+        mut objects: Vec<ResourceUsage>,
+        done: &ReclaimProgress,
+        limits: ReclaimLimits,
+    ) -> Self {
+        let deletable = deletable_kinds(&objects);
+        objects.truncate(MAX_LISTED_RESOURCES);
         let takes_writes = facts.revision.is_some() && facts.alarms.is_empty();
-        let steps = steps(&facts, done);
+        let steps = remaining_steps(&facts, done);
         let refusals = match takes_writes && steps.is_empty() {
             true => Vec::new(),
             false => refusals(&facts, done, limits),
         };
-        let is_forbidden = refusals.iter().any(Refusal::forbids_deletion);
+        let is_forbidden = refusals.iter().any(ReclaimRefusal::forbids_deletion);
         // Deletion needs the Kubernetes client.
         let can_delete = cfg!(feature = "kubernetes") && !is_forbidden;
         let is_to_delete = !steps.is_empty() && facts.is_full_of_objects() && can_delete;
         let large = large_kinds(&facts, &deletable).filter(|_| is_to_delete);
-        Report {
+        SpaceReport {
             takes_writes,
             delete_first: large.cloned().collect(),
-            refusals_can_pass: refusals.iter().any(Refusal::is_restart)
-                && refusals.iter().all(Refusal::can_pass),
+            refusals_can_pass: refusals.iter().any(ReclaimRefusal::is_restart)
+                && refusals.iter().all(ReclaimRefusal::is_transient),
             caveats: caveats(&facts, &steps),
-            refusals: refusals.iter().map(Refusal::to_string).collect(),
+            refusals: refusals.iter().map(ReclaimRefusal::to_string).collect(),
             facts,
-            steps: steps.iter().map(Told::of).collect(),
+            steps: steps.iter().map(DescribedStep::from_step).collect(),
             deletable,
             objects,
             objects_at: None,
@@ -141,14 +147,14 @@ impl Report {
     }
 
     /// Returns whether etcd accepts writes and no steps remain.
-    pub(super) fn is_well(&self) -> bool {
+    pub(super) fn is_healthy(&self) -> bool {
         self.takes_writes && self.steps.is_empty()
     }
 
     pub(super) fn exit_code(&self) -> u8 {
-        match self.is_well() {
-            true => exit_code::DONE,
-            false => exit_code::FAILED,
+        match self.is_healthy() {
+            true => exit_code::SUCCESS,
+            false => exit_code::FAILURE,
         }
     }
 
@@ -161,12 +167,12 @@ impl Report {
     }
 
     /// Renders the space usage and next steps. `free` is the command to suggest.
-    pub(super) fn text(&self, free: &'static str) -> String {
+    pub(super) fn render(&self, free: &'static str) -> String {
         let mut text = String::new();
         if !self.objects.is_empty() {
             text += &format!("\n{}", objects_table(&self.objects));
             if let Some(at) = self.objects_at {
-                text += &format!("Object statistics are as of {}.\n", local(at));
+                text += &format!("Object statistics are as of {}.\n", format_local(at));
             }
         }
         if !self.steps.is_empty() {
@@ -209,7 +215,7 @@ impl Report {
 }
 
 /// Renders the cluster's state and its members' sizes. `asked` is the node or endpoint queried.
-pub(super) fn overview(facts: &Facts, asked: &str) -> String {
+pub(super) fn overview(facts: &ClusterSpace, asked: &str) -> String {
     let members = match facts.members.len() {
         1 => "1 member".into(),
         members => format!("{members} members"),
@@ -218,17 +224,17 @@ pub(super) fn overview(facts: &Facts, asked: &str) -> String {
         "Cluster {:x}: {members}, queried via {}\n{}\n\n{}",
         facts.cluster_id,
         one_line(asked),
-        state(facts),
+        describe_state(facts),
         members_table(facts)
     )
 }
 
-fn state(facts: &Facts) -> String {
+fn describe_state(facts: &ClusterSpace) -> String {
     if facts.revision.is_none() {
         return "The cluster has no quorum and is rejecting all writes.".into();
     }
     if let Some(alarm) = facts.alarms.first() {
-        let member = one_line(&facts.name_of(alarm.member_id));
+        let member = one_line(&facts.member_name(alarm.member_id));
         let kind = one_line(&alarm.kind);
         return match facts.is_out_of_space() {
             true => format!(
@@ -238,8 +244,8 @@ fn state(facts: &Facts) -> String {
             false => format!("Member {member} has an active {kind} alarm."),
         };
     }
-    let mut serving = facts.serving();
-    let is_any_unknown = facts.serving().count() < facts.members.len();
+    let mut serving = facts.responding_members();
+    let is_any_unknown = facts.responding_members().count() < facts.members.len();
     if facts.is_nearly_full() {
         "etcd is nearly full and may soon start rejecting writes.".into()
     } else if is_any_unknown || serving.any(|(_, serving)| serving.quota_bytes.is_none()) {
@@ -249,15 +255,15 @@ fn state(facts: &Facts) -> String {
     }
 }
 
-fn members_table(facts: &Facts) -> String {
+fn members_table(facts: &ClusterSpace) -> String {
     let rows = facts.members.iter().map(|member| {
-        let mut name = one_line(&facts.name_of(member.id));
+        let mut name = one_line(&facts.member_name(member.id));
         if member.is_here {
             name += " (local)";
         }
         match &member.state {
-            State::Serves(serving) => member_row(name, serving),
-            State::Away { problem, .. } => {
+            MemberAvailability::Serves(serving) => member_row(name, serving),
+            MemberAvailability::Away { problem, .. } => {
                 let mut row = [const { String::new() }; 7];
                 let [first, second, ..] = &mut row;
                 (*first, *second) = (name, format!("not responding: {}", one_line(problem)));
@@ -277,7 +283,7 @@ fn members_table(facts: &Facts) -> String {
     output::table(header, rows)
 }
 
-fn member_row(name: String, serving: &Serving) -> [String; 7] {
+fn member_row(name: String, serving: &MemberSpaceStatus) -> [String; 7] {
     let or_unknown = |bytes: Option<u64>| bytes.map_or_else(|| "unknown".into(), output::bytes);
     let role = match (serving.is_leader, serving.is_learner) {
         (true, _) => "leader",
@@ -302,11 +308,11 @@ fn member_row(name: String, serving: &Serving) -> [String; 7] {
     ]
 }
 
-fn objects_table(all: &[Used]) -> String {
+fn objects_table(all: &[ResourceUsage]) -> String {
     if all.is_empty() {
         return "Cannot determine what is using the space, because this node has no backup to analyze".into();
     }
-    let rows = all.iter().take(SHOWN).map(|used| {
+    let rows = all.iter().take(MAX_LISTED_RESOURCES).map(|used| {
         [
             one_line(&kubernetes_objects::kubectl_name(&used.resource)),
             used.namespace
@@ -315,7 +321,7 @@ fn objects_table(all: &[Used]) -> String {
             used.objects.to_string(),
             output::bytes(used.bytes),
             output::bytes(used.changed_bytes),
-            advice(&used.resource).unwrap_or("-").into(),
+            cleanup_advice(&used.resource).unwrap_or("-").into(),
         ]
     });
     let header = [
@@ -335,7 +341,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn the_answer_of_a_newer_node_is_shown_as_it_says_it() {
+    fn report_from_newer_node_is_rendered() {
         let serving = json!({
             "id": "a1", "name": "m1", "is_here": true, "endpoint": "https://m1:2379",
             "version": "3.9.0", "size_bytes": 95, "in_use_bytes": 95, "quota_bytes": 100,
@@ -348,8 +354,8 @@ mod tests {
             "members": [serving, {"id": "a2", "name": "m2", "is_here": false, "problem": "refused"}],
             "steps": [{"step": "new", "text": "do something new"}], "new": {},
         });
-        let report: Report = serde_json::from_value(answer).unwrap();
-        let text = overview(&report.facts, "node-1") + &report.text("free");
+        let report: SpaceReport = serde_json::from_value(answer).unwrap();
+        let text = overview(&report.facts, "node-1") + &report.render("free");
         for told in [
             "Cluster c1: 2 members, queried via node-1",
             "refused",

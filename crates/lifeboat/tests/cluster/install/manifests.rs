@@ -1,7 +1,8 @@
 //! Tests that the documented installation, with manifests or Helm, works on a real API server.
 
 use crate::support::cluster::{
-    IMAGE, METRICS, Operated, SHARED_MACHINE, bare_cluster, cluster, get, kept, manifests, stale,
+    IMAGE, METRICS, OperatorCluster, SHARED_MACHINE, bare_cluster, cluster, get, kept, manifests,
+    stale,
 };
 use crate::support::node::{lifeboat, told, wait_until};
 use cluster_api::resources::NodeBackup;
@@ -10,11 +11,11 @@ use serde_json::{Value, json};
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 use test_support::kubernetes::binaries;
-use test_support::kubernetes::faults::Fault;
-use test_support::kubernetes::openshift::Flavour;
+use test_support::kubernetes::faults::ClusterFault;
+use test_support::kubernetes::openshift::OpenShiftFlavor;
 
 /// Patches a node's `NodeBackup` status with this token. Returns the error if it is denied.
-fn tell_as(cluster: &Operated, token: &str, node: &str) -> Result<(), String> {
+fn report_status_as(cluster: &OperatorCluster, token: &str, node: &str) -> Result<(), String> {
     let config = std::fs::read_to_string(cluster.outside_kubeconfig()).unwrap();
     let user = config.find("users: [").unwrap();
     let end = user + config[user..].find('\n').unwrap();
@@ -32,7 +33,7 @@ fn tell_as(cluster: &Operated, token: &str, node: &str) -> Result<(), String> {
         "status": {"problem": "a lie"},
     });
     let told = cluster.block_on(async {
-        let client = test_support::kubernetes::cluster::client_of(&path).await;
+        let client = test_support::kubernetes::cluster::client_from_kubeconfig(&path).await;
         let all: Api<NodeBackup> = Api::all(client);
         let params = PatchParams::apply("somebody").force();
         all.patch_status(node, &params, &Patch::Apply(object)).await
@@ -41,7 +42,7 @@ fn tell_as(cluster: &Operated, token: &str, node: &str) -> Result<(), String> {
 }
 
 #[test]
-fn installed_by_its_manifests_it_works_and_takes_over_and_goes_again() {
+fn manifests_install_fail_over_and_uninstall() {
     let Some(mut cluster) = cluster(3, None) else {
         return;
     };
@@ -109,10 +110,10 @@ fn installed_by_its_manifests_it_works_and_takes_over_and_goes_again() {
             &bound,
         ]);
         let token = String::from_utf8(created.stdout).ok()?.trim().to_string();
-        tell_as(&cluster, &token, "node-1").ok()?;
+        report_status_as(&cluster, &token, "node-1").ok()?;
         Some(token)
     });
-    let refused = tell_as(&cluster, &token, "node-2").unwrap_err();
+    let refused = report_status_as(&cluster, &token, "node-2").unwrap_err();
     assert!(
         refused.contains("a backup server may only modify the NodeBackup for its own node"),
         "{refused}"
@@ -140,7 +141,7 @@ fn installed_by_its_manifests_it_works_and_takes_over_and_goes_again() {
 }
 
 #[test]
-fn what_its_pods_need_beyond_a_restricted_pod_is_this_and_no_more() {
+fn pods_exceed_the_restricted_level_only_as_expected() {
     let Some(cluster) = cluster(1, None) else {
         return;
     };
@@ -227,7 +228,7 @@ fn what_its_pods_need_beyond_a_restricted_pod_is_this_and_no_more() {
 fn on_openshift_it_brings_constraints_of_its_own() {
     let Some(cluster) = cluster(
         1,
-        Some(Flavour {
+        Some(OpenShiftFlavor {
             upstream_backups: false,
         }),
     ) else {
@@ -320,7 +321,7 @@ fn its_alerts_are_rules_that_prometheus_takes() {
 }
 
 #[test]
-fn files_of_the_api_server_elsewhere_are_in_backups_once_their_directory_is_named() {
+fn node_directory_adds_api_server_files_to_backups() {
     let Some(cluster) = cluster(1, None) else {
         return;
     };
@@ -452,15 +453,15 @@ fn helm_installs_upgrades_and_uninstalls_it() {
 }
 
 #[test]
-fn applied_in_a_bootstrap_before_any_node_is_ready_it_works_as_soon_as_one_is() {
+fn installation_before_any_node_is_ready_works() {
     let Some(mut cluster) = bare_cluster(1, None) else {
         return;
     };
     let parts = ["kube-controller-manager", "kube-scheduler"];
     for part in parts {
-        cluster.fault(Fault::Stop, part).unwrap();
+        cluster.fault(ClusterFault::Stop, part).unwrap();
     }
-    cluster.fault(Fault::Cut, "kubelet/node-1").unwrap();
+    cluster.fault(ClusterFault::Cut, "kubelet/node-1").unwrap();
     let not_ready = json!({"status": {"conditions": [{"type": "Ready", "status": "False"}]}});
     let _ = cluster.kubectl_ok(&[
         "patch",
@@ -479,9 +480,9 @@ fn applied_in_a_bootstrap_before_any_node_is_ready_it_works_as_soon_as_one_is() 
         "--overwrite",
     ]);
     cluster.apply(&manifests(IMAGE, &[]));
-    cluster.fault(Fault::Heal, "kubelet/node-1").unwrap();
+    cluster.fault(ClusterFault::Heal, "kubelet/node-1").unwrap();
     for part in parts {
-        cluster.fault(Fault::Start, part).unwrap();
+        cluster.fault(ClusterFault::Start, part).unwrap();
     }
     wait_until("a first backup", || {
         (!kept(&cluster)[0].is_empty()).then_some(())

@@ -3,7 +3,9 @@
 //!
 //! The cluster runs in a network namespace, so that each node can have its own address.
 
-use crate::support::cluster::{IMAGE, Operated, annotate, bare_cluster, get, kept, manifests};
+use crate::support::cluster::{
+    IMAGE, OperatorCluster, annotate, bare_cluster, get, kept, manifests,
+};
 use crate::support::node::{http_get, told, wait_until};
 use cluster_api::resources::REQUESTED_AT;
 use jiff::Timestamp;
@@ -14,8 +16,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 use test_support::kubernetes::binaries;
-use test_support::kubernetes::faults::Fault;
-use test_support::pki::{CertificateAuthority, Subject};
+use test_support::kubernetes::faults::ClusterFault;
+use test_support::pki::{CertificateAuthority, CertificateSubject};
 use test_support::private_network::PrivateNetwork;
 use test_support::requirement::skip;
 use test_support::tools::{MONITORING_CRDS, require_tool};
@@ -25,7 +27,7 @@ const NAMESPACE: &str = "etcd-lifeboat";
 const ADDRESSES: [&str; 2] = ["192.0.2.11", "192.0.2.12"];
 
 /// Starts a two-node cluster with `--monitoring`, and waits for its first backups.
-fn monitored(prepare: impl Fn(&Operated)) -> Option<(PrivateNetwork, Operated)> {
+fn monitored(prepare: impl Fn(&OperatorCluster)) -> Option<(PrivateNetwork, OperatorCluster)> {
     for program in ["prometheus", "curl"] {
         if Command::new(program).arg("--version").output().is_err() {
             skip(&format!("no {program}: install Debian's package {program}"));
@@ -56,7 +58,7 @@ fn monitored(prepare: impl Fn(&Operated)) -> Option<(PrivateNetwork, Operated)> 
     Some((network, cluster))
 }
 
-fn token(cluster: &Operated, namespace: &str, account: &str) -> String {
+fn token(cluster: &OperatorCluster, namespace: &str, account: &str) -> String {
     let created = cluster.kubectl_ok(&["-n", namespace, "create", "token", account]);
     created.trim().to_string()
 }
@@ -77,7 +79,7 @@ fn https_get(address: &str, path: &str, token: Option<&str>) -> (u16, String) {
 
 /// Emulates service discovery (prometheus/prometheus: `discovery/kubernetes`), which Debian's build
 /// of Prometheus cannot do itself.
-fn discovered(cluster: &Operated, is_for_pods: bool) -> Vec<Value> {
+fn discovered(cluster: &OperatorCluster, is_for_pods: bool) -> Vec<Value> {
     let all = |kind: &str| {
         let all = get(cluster, &["-n", NAMESPACE, kind]).unwrap();
         all["items"].as_array().unwrap().clone()
@@ -134,7 +136,7 @@ fn discovered(cluster: &Operated, is_for_pods: bool) -> Vec<Value> {
 
 /// Converts a monitor to a scrape config as the Prometheus operator does
 /// (`pkg/prometheus/promcfg.go`). Supports only the fields that our monitors use.
-fn scrape_config(cluster: &Operated, monitor: &Value) -> Value {
+fn scrape_config(cluster: &OperatorCluster, monitor: &Value) -> Value {
     let spec = &monitor["spec"];
     let (kind, endpoints) = match monitor["kind"] == "PodMonitor" {
         true => ("pod", &spec["podMetricsEndpoints"]),
@@ -283,9 +285,9 @@ impl Drop for Prometheus {
 }
 
 /// Issues a serving certificate, as OpenShift or cert-manager would.
-fn certify(cluster: &Operated) {
+fn certify(cluster: &OperatorCluster) {
     let authority = CertificateAuthority::new();
-    let (certificate, key) = authority.issue(Subject {
+    let (certificate, key) = authority.issue(CertificateSubject {
         name: "metrics",
         organization: None,
         hosts: &["etcd-lifeboat-operator.etcd-lifeboat.svc"],
@@ -307,7 +309,7 @@ fn certify(cluster: &Operated) {
 }
 
 /// Returns the default monitors, and OpenShift's, which also verify the certificate.
-fn monitors(cluster: &Operated) -> Vec<Value> {
+fn monitors(cluster: &OperatorCluster) -> Vec<Value> {
     let installed = || {
         ["podmonitors", "servicemonitors"]
             .map(|kind| get(cluster, &["-n", NAMESPACE, kind]).unwrap()["items"][0].clone())
@@ -411,7 +413,7 @@ fn prometheus_finds_all_servers_and_the_operator_and_has_no_alert() {
 }
 
 /// Runs the in-cluster commands of the monitoring guide.
-fn as_documented(cluster: &Operated) {
+fn as_documented(cluster: &OperatorCluster) {
     let page = include_str!("../../../../../docs/how-to/monitoring.md");
     let blocks = page.split("```sh monitoring\n").skip(1);
     let commands: Vec<_> = blocks
@@ -450,7 +452,7 @@ fn as_documented(cluster: &Operated) {
 }
 
 #[test]
-fn only_those_whom_the_api_server_allows_read_the_metrics_and_nobody_disturbs_a_backup() {
+fn metrics_require_authorization_and_survive_hostile_clients() {
     let Some((_network, mut cluster)) = monitored(|_| {}) else {
         return;
     };
@@ -531,7 +533,7 @@ fn only_those_whom_the_api_server_allows_read_the_metrics_and_nobody_disturbs_a_
 
     // Without the API server, cached decisions last a minute, and a new token fails immediately.
     cluster.may_be_refused = true;
-    cluster.fault(Fault::Stop, "kube-apiserver").unwrap();
+    cluster.fault(ClusterFault::Stop, "kube-apiserver").unwrap();
     let start = Instant::now();
     assert_eq!(https_get(&server, "/metrics", Some("new")).0, 500);
     assert!(
@@ -540,7 +542,9 @@ fn only_those_whom_the_api_server_allows_read_the_metrics_and_nobody_disturbs_a_
         start.elapsed()
     );
     assert_eq!(https_get(&server, "/metrics", Some(&reader)).0, 200);
-    cluster.fault(Fault::Start, "kube-apiserver").unwrap();
+    cluster
+        .fault(ClusterFault::Start, "kube-apiserver")
+        .unwrap();
     wait_until("the API server again", || {
         (https_get(&server, "/metrics", Some("newer")).0 == 401).then_some(())
     });

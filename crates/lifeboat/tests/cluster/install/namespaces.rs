@@ -1,13 +1,13 @@
 //! Tests that the operator installs on OpenShift and MicroShift, that a second installation stands
 //! by, and that `status` explains why the operator cannot run.
 
-use crate::support::cluster::{IMAGE, Operated, bare_cluster, get, kept, manifests};
+use crate::support::cluster::{IMAGE, OperatorCluster, bare_cluster, get, kept, manifests};
 use crate::support::node::{lifeboat, told, wait_until};
 use test_support::kubernetes::crd::constraints;
-use test_support::kubernetes::openshift::Flavour;
+use test_support::kubernetes::openshift::OpenShiftFlavor;
 
 /// Waits until `status` prints `expected`, or succeeds if that is empty, and returns its output.
-fn status(cluster: &Operated, expected: &str) -> String {
+fn status(cluster: &OperatorCluster, expected: &str) -> String {
     let shown = wait_until(expected, || {
         let kubeconfig = cluster.outside_kubeconfig();
         let shown = lifeboat(&["status", "--kubeconfig", kubeconfig.to_str().unwrap()]);
@@ -22,8 +22,8 @@ fn status(cluster: &Operated, expected: &str) -> String {
 }
 
 #[test]
-fn on_openshift_it_has_a_namespace_of_its_own_where_a_second_operator_waits_for_the_first() {
-    let flavour = Flavour {
+fn second_installation_on_openshift_stands_by() {
+    let flavour = OpenShiftFlavor {
         upstream_backups: false,
     };
     let Some(mut cluster) = bare_cluster(1, Some(flavour)) else {
@@ -128,7 +128,7 @@ fn on_microshift_it_is_installed_with_the_constraints_that_it_needs() {
 }
 
 #[test]
-fn status_says_why_the_operator_has_no_place_to_run_and_what_to_do() {
+fn status_explains_why_the_operator_cannot_run() {
     let Some(mut cluster) = bare_cluster(1, None) else {
         return;
     };

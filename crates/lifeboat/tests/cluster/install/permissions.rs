@@ -99,7 +99,7 @@ fn granted() -> BTreeSet<(String, String)> {
 
 #[test]
 #[ignore = "looks at what all the others have written down"]
-fn each_right_that_is_granted_is_used_and_none_is_missing() {
+fn every_granted_permission_is_used() {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("asked");
     let files: Vec<_> = std::fs::read_dir(&dir)
         .into_iter()

@@ -6,8 +6,8 @@
 //! cluster also treats as an upgrade.
 
 use crate::support::cluster::{
-    IMAGE, OTHER_IMAGE, Operated, Operator, SET, cluster, condition, get, local_volumes, manifests,
-    other_program, stale,
+    IMAGE, OTHER_IMAGE, Operator, OperatorCluster, SET, cluster, condition, get, local_volumes,
+    manifests, other_program, stale,
 };
 use crate::support::node;
 use crate::support::node::{assert_all_whole, list, told, wait_until};
@@ -17,13 +17,13 @@ use std::process::Command;
 
 const KINDS: &str = include_str!("../../../../cluster-api/tests/crds/version-0.1.0.json");
 
-fn repositories(cluster: &Operated) -> Vec<PathBuf> {
+fn repositories(cluster: &OperatorCluster) -> Vec<PathBuf> {
     let nodes = cluster.nodes();
     let of = |root: PathBuf| root.join("var/lib/etcd-auto-backup");
     nodes.iter().map(|node| of(node.root.clone())).collect()
 }
 
-fn patch(cluster: &Operated, patch: &str) {
+fn patch(cluster: &OperatorCluster, patch: &str) {
     let _ = cluster.kubectl_ok(&["patch", "backup", "default", "--type=merge", "-p", patch]);
 }
 
@@ -41,7 +41,7 @@ fn records(repository: &std::path::Path) -> Vec<Value> {
 }
 
 /// Waits until all backup servers run this image.
-fn wait_for_servers(cluster: &Operated, image: &str, nodes: usize) {
+fn wait_for_servers(cluster: &OperatorCluster, image: &str, nodes: usize) {
     wait_until("the backup servers", || {
         let set = get(cluster, &SET)?;
         let status = &set["status"];
@@ -54,7 +54,7 @@ fn wait_for_servers(cluster: &Operated, image: &str, nodes: usize) {
 }
 
 /// Asserts that no backup is missing and no two runs overlapped. Nothing is pruned in this test.
-fn assert_none_lost_and_none_doubled(cluster: &Operated) {
+fn assert_none_lost_and_none_doubled(cluster: &OperatorCluster) {
     for repository in repositories(cluster) {
         let records = records(&repository);
         let sequences: Vec<_> = records
@@ -74,7 +74,7 @@ fn assert_none_lost_and_none_doubled(cluster: &Operated) {
 }
 
 #[test]
-fn an_upgrade_and_a_downgrade_under_running_backups_lose_none_and_double_none() {
+fn upgrade_and_downgrade_neither_lose_nor_duplicate_backups() {
     let Some(cluster) = cluster(3, None) else {
         return;
     };
@@ -234,7 +234,7 @@ fn older(definition: &Value) -> Value {
 }
 
 #[test]
-fn what_an_older_version_has_left_is_taken_over_and_what_is_anothers_is_left_alone() {
+fn own_crds_are_upgraded_and_foreign_ones_are_not() {
     let Some(cluster) = cluster(1, None) else {
         return;
     };

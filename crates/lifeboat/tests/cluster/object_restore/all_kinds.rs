@@ -1,12 +1,12 @@
 //! Tests that every kind that Kubernetes stores can be restored after its deletion, on a real API
 //! server with real controllers.
 
-use crate::support::cluster::{Operated, Operator, cluster, get, kubectl_lifeboat};
+use crate::support::cluster::{Operator, OperatorCluster, cluster, get, kubectl_lifeboat};
 use crate::support::node::{told, wait_until};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use test_support::kubernetes::binaries;
-use test_support::kubernetes::examples::{Example, upstream_examples};
+use test_support::kubernetes::examples::{UpstreamExample, upstream_examples};
 
 const NAMESPACE: &str = "all-kinds";
 
@@ -50,7 +50,7 @@ const DIFFERENT: [(&str, &str); 11] = [
 ];
 
 /// Returns the API path of a resource, and whether it is namespaced.
-fn place(cluster: &Operated, example: &Example) -> Option<(String, bool)> {
+fn place(cluster: &OperatorCluster, example: &UpstreamExample) -> Option<(String, bool)> {
     let root = match example.api_version.contains('/') {
         true => "apis",
         false => "api",
@@ -68,7 +68,7 @@ fn place(cluster: &Operated, example: &Example) -> Option<(String, bool)> {
     })
 }
 
-fn get_raw(cluster: &Operated, path: &str) -> Option<Value> {
+fn get_raw(cluster: &OperatorCluster, path: &str) -> Option<Value> {
     let output = cluster.kubectl(&["get", "--raw", path]);
     serde_json::from_slice(&output.stdout).ok()
 }
@@ -91,7 +91,7 @@ fn meant(object: &Value) -> Value {
 }
 
 #[test]
-fn every_kind_that_kubernetes_stores_comes_back_as_it_was() {
+fn every_stored_kind_is_restored_unchanged() {
     let Some(cluster) = cluster(1, None) else {
         return;
     };

@@ -2,14 +2,14 @@
 //! recommends.
 
 use super::{ok, wait_for_a_new_backup};
-use crate::support::cluster::Operated;
+use crate::support::cluster::OperatorCluster;
 use serde_json::json;
 use std::process::Command;
 
 /// The API server accepts any text as the name of a Secret in a volume.
 const NAMES: [&str; 4] = ["a$(injected)", "b&&injected", "c'';injected", "d;injected"];
 
-pub(crate) fn advice_passes_them_to_kubectl_unchanged(cluster: &Operated) {
+pub(crate) fn advice_passes_them_to_kubectl_unchanged(cluster: &OperatorCluster) {
     let volumes = NAMES.iter().enumerate();
     let volumes =
         volumes.map(|(at, name)| json!({"name": format!("v{at}"), "secret": {"secretName": name}}));

@@ -1,7 +1,7 @@
 //! Tests that restoring after different deletions in several namespaces loses or duplicates no
 //! volume, stops no pod and reruns no Job.
 
-use crate::support::cluster::{Operated, Operator, cluster, get, kubectl_lifeboat};
+use crate::support::cluster::{Operator, OperatorCluster, cluster, get, kubectl_lifeboat};
 use crate::support::node::{told, wait_until};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -57,7 +57,7 @@ const MISTAKES: [&[&str]; 6] = [
 ];
 
 /// Maps the UID of each pod in a namespace to the kind of its owner.
-fn pods(cluster: &Operated, namespace: &str) -> BTreeMap<String, String> {
+fn pods(cluster: &OperatorCluster, namespace: &str) -> BTreeMap<String, String> {
     let pods = get(cluster, &["-n", namespace, "pods"]).unwrap_or_default();
     let pods = pods["items"].as_array().cloned().unwrap_or_default();
     let text = |value: &Value| value.as_str().unwrap_or_default().to_string();
@@ -70,7 +70,7 @@ fn pods(cluster: &Operated, namespace: &str) -> BTreeMap<String, String> {
 }
 
 #[test]
-fn after_any_mix_of_mistakes_no_volume_is_lost_no_pod_ends_and_nothing_runs_again() {
+fn restore_keeps_volumes_and_pods_and_reruns_no_job() {
     let Some(cluster) = cluster(1, None) else {
         return;
     };

@@ -9,7 +9,7 @@ mod successive_mistakes;
 mod terminating_namespace;
 
 use crate::support::cluster::{
-    Operated, Operator, cluster, cluster_of_images, get, installed, kubectl_lifeboat,
+    Operator, OperatorCluster, cluster, cluster_of_images, get, installed, kubectl_lifeboat,
 };
 use crate::support::manual::{Shell, blocks, page};
 use crate::support::node::clock::{Clock, HALF_AN_HOUR};
@@ -102,18 +102,18 @@ spec:
 
 const WIDGET: &str = "{apiVersion: example.com/v1, kind: Widget, metadata: {name: one, namespace: shop}, spec: {size: 3}}";
 
-fn ok(cluster: &Operated, args: &[&str]) -> String {
+fn ok(cluster: &OperatorCluster, args: &[&str]) -> String {
     let output = kubectl_lifeboat(cluster, args);
     assert!(output.status.success(), "{args:?}: {}", told(&output));
     told(&output)
 }
 
-fn in_shop(cluster: &Operated, kind: &str, name: &str) -> Option<Value> {
+fn in_shop(cluster: &OperatorCluster, kind: &str, name: &str) -> Option<Value> {
     get(cluster, &["-n", "shop", kind, name])
 }
 
 /// Waits for a backup that has everything up to now.
-fn wait_for_a_new_backup(cluster: &Operated) {
+fn wait_for_a_new_backup(cluster: &OperatorCluster) {
     let repository = cluster.nodes()[0].root.join("var/lib/etcd-auto-backup");
     let newest = || names(&repository, "backup").into_iter().max();
     for _ in 0..2 {
@@ -123,7 +123,7 @@ fn wait_for_a_new_backup(cluster: &Operated) {
 }
 
 /// Waits until the garbage collector has processed all existing objects.
-fn wait_for_the_garbage_collector(cluster: &Operated) {
+fn wait_for_the_garbage_collector(cluster: &OperatorCluster) {
     cluster.apply(
         "{apiVersion: v1, kind: ConfigMap, metadata: {name: orphan, namespace: shop, ownerReferences: [{apiVersion: v1, kind: ConfigMap, name: gone, uid: gone}]}}",
     );
@@ -135,7 +135,7 @@ fn wait_for_the_garbage_collector(cluster: &Operated) {
 }
 
 #[test]
-fn a_deleted_namespace_comes_back_by_one_command_and_stays() {
+fn deleted_namespace_is_restored_by_one_command() {
     let Some(cluster) = cluster(1, None) else {
         return;
     };
@@ -385,7 +385,7 @@ spec:
 "#;
 
 #[test]
-fn a_changed_namespace_gets_its_old_content_and_its_pods_go_on() {
+fn changed_namespace_is_reverted_without_restarting_pods() {
     let Some(cluster) = cluster(1, None) else {
         return;
     };
@@ -471,8 +471,8 @@ fn a_changed_namespace_gets_its_old_content_and_its_pods_go_on() {
     assert!(!is_there("deployment", "web"));
     spellings::current_commands_and_flags_work(&cluster);
     terminating_namespace::its_disks_are_kept(&cluster);
-    successive_mistakes::each_comes_back_as_it_was_last(&cluster);
-    successive_mistakes::a_field_that_cannot_come_back_is_named(&cluster);
+    successive_mistakes::each_object_is_restored_to_its_last_state(&cluster);
+    successive_mistakes::dropped_field_is_reported(&cluster);
     hostile_names::advice_passes_them_to_kubectl_unchanged(&cluster);
 }
 
@@ -484,7 +484,7 @@ echo '{apiVersion: v1, kind: ConfigMap, metadata: {name: prices}, data: {bread: 
 helm install prices ./chart -n shop --set bread=2";
 
 #[test]
-fn days_after_the_installation_each_story_of_the_page_works_as_it_is_written() {
+fn runbook_commands_work_days_after_installation() {
     let dir = tempfile::TempDir::new().unwrap();
     let Some(mut clock) = Clock::new(dir.path()) else {
         return;

@@ -2,10 +2,10 @@
 //! released names.
 
 use super::{ok, wait_for_a_new_backup};
-use crate::support::cluster::{Operated, get};
+use crate::support::cluster::{OperatorCluster, get};
 
 /// Covers `diff --since --until`, `restore --dry-run` and `restore --at-revision`.
-pub(crate) fn current_commands_and_flags_work(cluster: &Operated) {
+pub(crate) fn current_commands_and_flags_work(cluster: &OperatorCluster) {
     let live = || get(cluster, &["-n", "paint", "configmap", "web"]).unwrap();
     let set_color = |color: &str| {
         let patch = format!(r#"{{"data":{{"color":"{color}"}}}}"#);

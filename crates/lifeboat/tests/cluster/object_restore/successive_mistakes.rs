@@ -1,7 +1,7 @@
 //! Tests that objects can be restored after a series of deletions or a schema change.
 
 use super::ok;
-use crate::support::cluster::{Operated, get};
+use crate::support::cluster::{OperatorCluster, get};
 use serde_json::Value;
 
 const WIDGETS: &str = r#"
@@ -20,7 +20,7 @@ spec:
 "#;
 
 /// Checks that each object is restored as of its own deletion, even if others were deleted earlier.
-pub(crate) fn each_comes_back_as_it_was_last(cluster: &Operated) {
+pub(crate) fn each_object_is_restored_to_its_last_state(cluster: &OperatorCluster) {
     let run = |args: &[&str]| cluster.kubectl_ok(&[&["-n", "many"], args].concat());
     let map = |name: &str, value: &str| {
         let value = format!("--from-literal=v={value}");
@@ -43,7 +43,7 @@ pub(crate) fn each_comes_back_as_it_was_last(cluster: &Operated) {
 }
 
 /// Checks that the plan names a field that the API server would silently drop.
-pub(crate) fn a_field_that_cannot_come_back_is_named(cluster: &Operated) {
+pub(crate) fn dropped_field_is_reported(cluster: &OperatorCluster) {
     let gadget = "{apiVersion: example.com/v1, kind: Gadget, metadata: {name: one, namespace: many}, spec: {mode: fast, size: 1}}";
     cluster.apply(&WIDGETS.replace("FIELD", "mode"));
     crate::support::node::wait_until("gadgets", || {

@@ -1,7 +1,7 @@
 //! Tests that a namespace can be restored while it is still terminating.
 
 use super::ok;
-use crate::support::cluster::{Operated, get};
+use crate::support::cluster::{OperatorCluster, get};
 use crate::support::node::wait_until;
 
 const ENDING: &str = r#"
@@ -21,7 +21,7 @@ spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}, stor
 "#;
 
 /// Checks that the restore first sets the namespace's volumes to `Retain`.
-pub(crate) fn its_disks_are_kept(cluster: &Operated) {
+pub(crate) fn its_disks_are_kept(cluster: &OperatorCluster) {
     cluster.apply(ENDING);
     let claim = || get(cluster, &["-n", "ending", "pvc", "files"]);
     let is_bound = || (claim()?["status"]["phase"] == "Bound").then_some(());

@@ -2,7 +2,8 @@
 //! the feature gate turns backups off.
 
 use crate::support::cluster::{
-    Operated, Operator, SET, annotate, cluster, condition, degraded, edit, get, kept, local_volumes,
+    Operator, OperatorCluster, SET, annotate, cluster, condition, degraded, edit, get, kept,
+    local_volumes,
 };
 use crate::support::node;
 use crate::support::node::{lifeboat, names, newest, text, told, wait_until};
@@ -11,8 +12,8 @@ use kube::api::{Api, Patch, PatchParams};
 use serde_json::{Value, json};
 use std::path::Path;
 use std::time::{Duration, Instant};
-use test_support::kubernetes::faults::Fault;
-use test_support::kubernetes::openshift::Flavour;
+use test_support::kubernetes::faults::ClusterFault;
+use test_support::kubernetes::openshift::OpenShiftFlavor;
 
 fn now() -> String {
     let now = std::process::Command::new("date")
@@ -31,7 +32,7 @@ fn trigger(root: &Path) -> Option<String> {
 }
 
 #[test]
-fn turning_the_gate_off_ends_the_servers_keeps_the_backups_and_is_reported() {
+fn disabling_the_gate_stops_servers_and_keeps_backups() {
     let Some(cluster) = cluster(1, None) else {
         return;
     };
@@ -139,12 +140,12 @@ fn on_volume(root: &Path) -> Vec<String> {
     newest(&root.join("mnt/local"))
 }
 
-fn volumes_condition(cluster: &Operated) -> Option<(bool, String, String)> {
+fn volumes_condition(cluster: &OperatorCluster) -> Option<(bool, String, String)> {
     condition(cluster, &["backup", "default"], "VolumesDegraded")
 }
 
 #[test]
-fn with_storage_pvc_each_node_has_proven_copies_on_a_volume_of_its_own_that_outlive_the_node() {
+fn pvc_storage_keeps_verified_backups_that_outlive_the_node() {
     let Some(mut cluster) = cluster(3, None) else {
         return;
     };
@@ -227,7 +228,7 @@ fn with_storage_pvc_each_node_has_proven_copies_on_a_volume_of_its_own_that_outl
     }
     let sets = ["-n", cluster.namespace, "statefulsets"];
     let claims = ["-n", cluster.namespace, "pvc"];
-    let number = |cluster: &Operated, what: &[&str]| {
+    let number = |cluster: &OperatorCluster, what: &[&str]| {
         get(cluster, what).unwrap()["items"]
             .as_array()
             .unwrap()
@@ -238,7 +239,7 @@ fn with_storage_pvc_each_node_has_proven_copies_on_a_volume_of_its_own_that_outl
     // When a node is removed, its StatefulSet is deleted and its volume is retained.
     let gone = nodes[1].clone();
     cluster
-        .fault(Fault::Stop, &format!("node/{}", gone.name))
+        .fault(ClusterFault::Stop, &format!("node/{}", gone.name))
         .unwrap();
     let kept_on_volume = on_volume(&gone.root);
     let _ = cluster.kubectl_ok(&["delete", "node", &gone.name]);
@@ -289,7 +290,7 @@ fn with_storage_pvc_each_node_has_proven_copies_on_a_volume_of_its_own_that_outl
 
 #[test]
 #[ignore = "a long story"]
-fn the_volume_of_a_lost_node_is_read_on_another_one_once_the_node_is_fenced() {
+fn volume_of_a_lost_node_is_readable_after_fencing() {
     let Some(mut cluster) = cluster(3, None) else {
         return;
     };
@@ -337,7 +338,9 @@ spec:
     };
     let to = cluster.dir().join("exported");
     std::fs::create_dir(&to).unwrap();
-    cluster.fault(Fault::Stop, &format!("node/{lost}")).unwrap();
+    cluster
+        .fault(ClusterFault::Stop, &format!("node/{lost}"))
+        .unwrap();
     let refused = wait_until("that the node is missed", || {
         let output = export(&to);
         told(&output)
@@ -398,7 +401,7 @@ fn the_status_reports_of_many_nodes_cause_no_requests_of_the_operator() {
 
     // Ignore Lease renewals and watches, which run at their own pace.
     let asked = || {
-        let all = cluster.asked_by(cluster.namespace, "etcd-lifeboat-operator");
+        let all = cluster.audit_events(cluster.namespace, "etcd-lifeboat-operator");
         let counts =
             |event: &&Value| event["objectRef"]["resource"] != "leases" && event["verb"] != "watch";
         all.iter().filter(counts).count()
@@ -427,7 +430,7 @@ fn the_status_reports_of_many_nodes_cause_no_requests_of_the_operator() {
 
 #[test]
 fn auto_pvc_adds_volumes_in_a_cloud_with_a_default_class_and_nowhere_else() {
-    let Some(cluster) = cluster(1, Some(Flavour::default())) else {
+    let Some(cluster) = cluster(1, Some(OpenShiftFlavor::default())) else {
         return;
     };
     let _operator = Operator::start(&cluster, "a", &["--storage=auto-pvc"]);
@@ -492,7 +495,7 @@ provisioner: csi.cloud.example
 }
 
 #[test]
-fn an_annotation_that_is_wrong_is_reported_with_what_to_write_and_the_servers_go_on() {
+fn invalid_annotation_is_reported_and_backups_continue() {
     let Some(cluster) = cluster(1, None) else {
         return;
     };

@@ -2,7 +2,7 @@
 //! OpenShift's groups.
 
 use crate::support::cluster::{
-    IMAGE, Operated, SET, bare_cluster, condition, get, kept, manifests,
+    IMAGE, OperatorCluster, SET, bare_cluster, condition, get, kept, manifests,
 };
 use crate::support::node::{command, told, wait_until};
 use serde_json::Value;
@@ -22,7 +22,7 @@ fn another_crd(group: &str) -> String {
     format!("{crd}\n---\n")
 }
 
-fn person(cluster: &Operated, args: &[&str]) -> Output {
+fn run_as_admin(cluster: &OperatorCluster, args: &[&str]) -> Output {
     command(args)
         .env("KUBECONFIG", cluster.outside_kubeconfig())
         .output()
@@ -35,7 +35,7 @@ fn done(output: Output) -> String {
 }
 
 /// Waits for a new backup on each node.
-fn backups_go_on(cluster: &Operated) {
+fn backups_go_on(cluster: &OperatorCluster) {
     let before = kept(cluster);
     wait_until("another backup on each node", || {
         let now = kept(cluster);
@@ -47,7 +47,7 @@ fn backups_go_on(cluster: &Operated) {
 }
 
 /// Checks that servers started before the move see annotations written after it.
-fn servers_follow(cluster: &Operated, all: &str) {
+fn servers_follow(cluster: &OperatorCluster, all: &str) {
     let requested = || {
         let pods = get(cluster, &["-n", "etcd-lifeboat", "pods"])?;
         let mut pods = pods["items"].as_array()?.iter();
@@ -67,7 +67,7 @@ fn servers_follow(cluster: &Operated, all: &str) {
 }
 
 /// Creates a Job from a CronJob, and waits until it succeeds.
-fn run_now(cluster: &Operated, cron_job: &str, job: &str) {
+fn run_now(cluster: &OperatorCluster, cron_job: &str, job: &str) {
     let from = format!("--from=cronjob/{cron_job}");
     let _ = cluster.kubectl_ok(&["-n", "etcd-lifeboat", "create", "job", job, &from]);
     wait_until("its Job", || {
@@ -77,7 +77,7 @@ fn run_now(cluster: &Operated, cron_job: &str, job: &str) {
 }
 
 #[test]
-fn a_new_installation_has_nothing_of_openshift_and_works_beside_other_backups() {
+fn new_installation_uses_only_our_api_group() {
     let Some(mut cluster) = bare_cluster(1, None) else {
         return;
     };
@@ -114,7 +114,7 @@ fn a_new_installation_has_nothing_of_openshift_and_works_beside_other_backups() 
     wait_until("the backup that was asked for", || {
         (kept(&cluster)[0].first() != before[0].first()).then_some(())
     });
-    let asked = done(person(&cluster, &["request-backup"]));
+    let asked = done(run_as_admin(&cluster, &["request-backup"]));
     assert!(asked.contains("backup completed and verified"), "{asked}");
     run_now(&cluster, "weekly", "now");
     let requests = get(&cluster, &[OWN_REQUESTS]).unwrap();
@@ -132,13 +132,16 @@ fn a_new_installation_has_nothing_of_openshift_and_works_beside_other_backups() 
             .success()
     );
     let status = wait_until("that all is well", || {
-        let status = person(&cluster, &["status"]);
+        let status = run_as_admin(&cluster, &["status"]);
         status.status.success().then(|| told(&status))
     });
     assert!(status.contains("fresh"), "{status}");
     let to = cluster.dir().join("gathered");
     std::fs::create_dir(&to).unwrap();
-    let gathered = done(person(&cluster, &["gather", "--to", to.to_str().unwrap()]));
+    let gathered = done(run_as_admin(
+        &cluster,
+        &["gather", "--to", to.to_str().unwrap()],
+    ));
     let place = std::path::Path::new(gathered.split(": ").next().unwrap());
     let backups = std::fs::read_to_string(place.join("backups.yaml")).unwrap();
     assert!(backups.contains("name: weekly"), "{backups}");
@@ -161,7 +164,7 @@ fn a_new_installation_has_nothing_of_openshift_and_works_beside_other_backups() 
 }
 
 #[test]
-fn all_backups_move_to_our_own_group_and_back_while_they_go_on() {
+fn resources_move_between_groups_while_backups_continue() {
     let Some(cluster) = bare_cluster(1, None) else {
         return;
     };
@@ -174,7 +177,7 @@ fn all_backups_move_to_our_own_group_and_back_while_they_go_on() {
         get(&cluster, &["-n", "etcd-lifeboat", "cronjob", "weekly"]).map(|_| ())
     });
     run_now(&cluster, "weekly", "first");
-    let refused = person(&cluster, &["move-resources", "--yes"]);
+    let refused = run_as_admin(&cluster, &["move-resources", "--yes"]);
     assert_eq!(refused.status.code(), Some(1));
     assert!(told(&refused).contains("--crds"), "{}", told(&refused));
 
@@ -183,21 +186,21 @@ fn all_backups_move_to_our_own_group_and_back_while_they_go_on() {
     backups_go_on(&cluster);
     assert!(get(&cluster, &[OWN]).unwrap()["items"] == Value::Array(Vec::new()));
     cluster.apply("{apiVersion: lifeboat.etcd.io/v1alpha1, kind: Backup, metadata: {name: weekly}, spec: {etcd: {schedule: '@daily'}}}");
-    let status = told(&person(&cluster, &["status"]));
+    let status = told(&run_as_admin(&cluster, &["status"]));
     assert!(status.contains("Backup weekly is ignored"), "{status}");
-    let refused = told(&person(&cluster, &["move-resources", "--yes"]));
+    let refused = told(&run_as_admin(&cluster, &["move-resources", "--yes"]));
     assert!(refused.contains("with different settings"), "{refused}");
     let _ = cluster.kubectl_ok(&["delete", OWN, "weekly"]);
 
     let before = [OLD, OLD_REQUESTS].map(|all| get(&cluster, &[all]).unwrap());
     let set = get(&cluster, &SET).unwrap();
-    let asked = told(&person(&cluster, &["move-resources", "--dry-run"]));
+    let asked = told(&run_as_admin(&cluster, &["move-resources", "--dry-run"]));
     assert!(asked.contains("Backup/weekly"), "{asked}");
     // A request that runs during the move completes.
     let requesting = std::thread::scope(|scope| {
-        let requesting = scope.spawn(|| person(&cluster, &["request-backup"]));
+        let requesting = scope.spawn(|| run_as_admin(&cluster, &["request-backup"]));
         std::thread::sleep(std::time::Duration::from_millis(300));
-        let moved = done(person(&cluster, &["move-resources", "--yes"]));
+        let moved = done(run_as_admin(&cluster, &["move-resources", "--yes"]));
         assert!(moved.contains("are in lifeboat.etcd.io"), "{moved}");
         requesting.join().unwrap()
     });
@@ -216,7 +219,7 @@ fn all_backups_move_to_our_own_group_and_back_while_they_go_on() {
     run_now(&cluster, "weekly", "second");
     wait_until("that all is well", || {
         let (holds, ..) = condition(&cluster, &[OWN, "default"], "Degraded")?;
-        let status = person(&cluster, &["status"]);
+        let status = run_as_admin(&cluster, &["status"]);
         (!holds && status.status.success()).then_some(())
     });
     // A standby replica from before the move does not recreate the legacy CRDs.
@@ -236,7 +239,7 @@ fn all_backups_move_to_our_own_group_and_back_while_they_go_on() {
     });
     std::thread::sleep(std::time::Duration::from_secs(2));
     assert!(get(&cluster, &["crd", OLD]).is_none());
-    let again = done(person(&cluster, &["move-resources"]));
+    let again = done(run_as_admin(&cluster, &["move-resources"]));
     assert!(again.contains("are in lifeboat.etcd.io"), "{again}");
 
     // Move back, killing the command at each write in turn.
@@ -282,7 +285,7 @@ fn all_backups_move_to_our_own_group_and_back_while_they_go_on() {
 }
 
 /// Asserts that each object kept its spec, labels and annotations, and each request its status.
-fn check_kept(cluster: &Operated, all: &str, before: &Value) {
+fn check_kept(cluster: &OperatorCluster, all: &str, before: &Value) {
     let now = get(cluster, &[all]).unwrap();
     let now = now["items"].as_array().unwrap();
     for before in before["items"].as_array().unwrap() {

@@ -1,18 +1,20 @@
 //! Tests that on-demand backups and additional schedules work, and that invalid ones are rejected.
 
-use crate::support::cluster::{Operated, Operator, cluster, condition, degraded, get, stale};
+use crate::support::cluster::{
+    Operator, OperatorCluster, cluster, condition, degraded, get, stale,
+};
 use crate::support::node::{lifeboat, list, names, pvc, text, told, wait_until};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
-use test_support::kubernetes::faults::Fault;
+use test_support::kubernetes::faults::ClusterFault;
 
 /// Without servers on the nodes.
 const NO_SERVERS: [&str; 1] = ["--controllers=*,-default-backup"];
 
 /// Creates a claim that is bound to a directory on whichever node mounts it.
-fn claim(cluster: &Operated, name: &str) {
+fn claim(cluster: &OperatorCluster, name: &str) {
     let namespace = cluster.namespace;
     let pvc = pvc(namespace, name);
     cluster.apply(&format!(
@@ -38,7 +40,7 @@ fn request(name: &str, claim: &str) -> String {
 }
 
 /// Returns the type and message of a request's current condition.
-fn outcome(cluster: &Operated, name: &str) -> Option<(String, String)> {
+fn outcome(cluster: &OperatorCluster, name: &str) -> Option<(String, String)> {
     let request = get(cluster, &["etcdbackup", name])?;
     outcome_of(&request)
 }
@@ -57,7 +59,7 @@ fn outcome_of(request: &Value) -> Option<(String, String)> {
     Some((text("type"), text("message")))
 }
 
-fn wait_for(cluster: &Operated, name: &str, wanted: &str) -> String {
+fn wait_for(cluster: &OperatorCluster, name: &str, wanted: &str) -> String {
     wait_until(&format!("{wanted} of {name}"), || {
         let (type_, message) = outcome(cluster, name)?;
         assert!(
@@ -68,7 +70,7 @@ fn wait_for(cluster: &Operated, name: &str, wanted: &str) -> String {
     })
 }
 
-fn jobs(cluster: &Operated, app: &str) -> Vec<Value> {
+fn jobs(cluster: &OperatorCluster, app: &str) -> Vec<Value> {
     let jobs = get(
         cluster,
         &["-n", cluster.namespace, "jobs", "-l", &format!("app={app}")],
@@ -77,7 +79,7 @@ fn jobs(cluster: &Operated, app: &str) -> Vec<Value> {
 }
 
 /// Returns the backups in `dir` on each node that has any.
-fn backups(cluster: &Operated, dir: &str) -> BTreeMap<String, Vec<String>> {
+fn backups(cluster: &OperatorCluster, dir: &str) -> BTreeMap<String, Vec<String>> {
     let nodes = cluster.nodes();
     nodes
         .iter()
@@ -86,7 +88,7 @@ fn backups(cluster: &Operated, dir: &str) -> BTreeMap<String, Vec<String>> {
         .collect()
 }
 
-fn root_of(cluster: &Operated, node: &str) -> PathBuf {
+fn root_of(cluster: &OperatorCluster, node: &str) -> PathBuf {
     let nodes = cluster.nodes();
     nodes
         .into_iter()
@@ -96,7 +98,7 @@ fn root_of(cluster: &Operated, node: &str) -> PathBuf {
 }
 
 #[test]
-fn a_request_is_a_proven_backup_where_it_says_or_is_told_why_not() {
+fn request_yields_a_verified_backup_or_a_reason() {
     let Some(mut cluster) = cluster(3, None) else {
         return;
     };
@@ -179,7 +181,7 @@ fn a_request_is_a_proven_backup_where_it_says_or_is_told_why_not() {
     }
 
     // A failure is reported with the pod's own message, and as an event.
-    cluster.fault(Fault::Stop, "etcd/node-2").unwrap();
+    cluster.fault(ClusterFault::Stop, "etcd/node-2").unwrap();
     cluster.apply(&request("broken", ""));
     let message = wait_for(&cluster, "broken", "BackupFailed");
     assert!(
@@ -187,7 +189,7 @@ fn a_request_is_a_proven_backup_where_it_says_or_is_told_why_not() {
         "{message}"
     );
     assert!(message.contains("exit code 1: error: "), "{message}");
-    cluster.fault(Fault::Start, "etcd/node-2").unwrap();
+    cluster.fault(ClusterFault::Start, "etcd/node-2").unwrap();
     let events = cluster.kubectl_ok(&[
         "get",
         "events",
@@ -402,7 +404,7 @@ fn any_other_backup_keeps_its_own_schedule_retention_and_history() {
 }
 
 #[test]
-fn what_can_not_be_done_is_refused_with_what_to_write_instead() {
+fn invalid_specs_are_rejected_with_a_fix() {
     let Some(cluster) = cluster(1, None) else {
         return;
     };

@@ -1,37 +1,39 @@
 //! Tests that the operator converges despite crashes, API server outages, conflicting writers and
 //! large numbers of objects.
 
-use crate::support::cluster::{Operated, Operator, SET, cluster, degraded, get, kept, stale};
+use crate::support::cluster::{
+    Operator, OperatorCluster, SET, cluster, degraded, get, kept, stale,
+};
 use crate::support::node::{names, wait_until};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
-use test_support::kubernetes::conflict::{ConflictingWriter, Object};
-use test_support::kubernetes::faults::Fault;
+use test_support::kubernetes::conflict::{ConflictTarget, ConflictingWriter};
+use test_support::kubernetes::faults::ClusterFault;
 
-fn backup(cluster: &Operated, name: &str, etcd: &str) {
+fn backup(cluster: &OperatorCluster, name: &str, etcd: &str) {
     cluster.apply(&format!(
         "apiVersion: config.openshift.io/v1alpha1\nkind: Backup\nmetadata: {{name: {name}}}\nspec: {{etcd: {etcd}}}\n"
     ));
 }
 
-fn request(cluster: &Operated, name: &str) {
+fn request(cluster: &OperatorCluster, name: &str) {
     cluster.apply(&format!(
         "apiVersion: operator.openshift.io/v1alpha1\nkind: EtcdBackup\nmetadata: {{name: {name}}}\nspec: {{}}\n"
     ));
 }
 
-fn completed(cluster: &Operated, name: &str) -> Option<()> {
+fn completed(cluster: &OperatorCluster, name: &str) -> Option<()> {
     let (holds, ..) =
         crate::support::cluster::condition(cluster, &["etcdbackup", name], "BackupCompleted")?;
     holds.then_some(())
 }
 
-fn count(cluster: &Operated, kind: &str) -> usize {
+fn count(cluster: &OperatorCluster, kind: &str) -> usize {
     let list = get(cluster, &["-n", cluster.namespace, kind]).unwrap();
     list["items"].as_array().unwrap().len()
 }
 
-fn every_3_s(cluster: &Operated) {
+fn every_3_s(cluster: &OperatorCluster) {
     wait_until("the default", || {
         get(cluster, &["backup", "default"]).map(|_| ())
     });
@@ -44,7 +46,7 @@ fn every_3_s(cluster: &Operated) {
 }
 
 #[test]
-fn killed_before_each_of_its_writes_it_ends_where_it_would_have_ended() {
+fn operator_converges_when_killed_before_any_write() {
     let Some(cluster) = cluster(2, None) else {
         return;
     };
@@ -118,7 +120,7 @@ fn goes_on_without_api_server(away: Duration) {
     let mut operator = Operator::start(&cluster, "a", &[]);
     every_3_s(&cluster);
     cluster.may_be_refused = true;
-    cluster.fault(Fault::Stop, "kube-apiserver").unwrap();
+    cluster.fault(ClusterFault::Stop, "kube-apiserver").unwrap();
     let stopped = Instant::now();
     let mut before = kept(&cluster);
     while stopped.elapsed() < away {
@@ -135,7 +137,9 @@ fn goes_on_without_api_server(away: Duration) {
     let ended = wait_until("its end", || operator.child.try_wait().unwrap());
     assert_eq!(ended.code(), Some(1));
     drop(operator);
-    cluster.fault(Fault::Start, "kube-apiserver").unwrap();
+    cluster
+        .fault(ClusterFault::Start, "kube-apiserver")
+        .unwrap();
     wait_until("the API server", || get(&cluster, &["nodes"]).map(|_| ()));
     let since = Instant::now();
     let operator = Operator::start(&cluster, "a", &[]);
@@ -160,13 +164,13 @@ fn goes_on_without_api_server(away: Duration) {
 }
 
 #[test]
-fn without_an_api_server_backups_go_on_and_are_known_when_it_is_back() {
+fn backups_continue_during_an_api_server_outage() {
     goes_on_without_api_server(Duration::from_secs(27));
 }
 
 #[test]
 #[ignore = "takes six minutes"]
-fn without_an_api_server_for_five_minutes_backups_go_on() {
+fn backups_continue_during_a_long_api_server_outage() {
     goes_on_without_api_server(Duration::from_secs(300));
 }
 
@@ -186,7 +190,7 @@ fn watches_that_expire_and_others_who_write_all_the_time_change_nothing() {
     wait_until("the first", || completed(&cluster, "first"));
 
     // Another client annotates every object fifty times a second, and its annotations survive.
-    let of_group = |api_version, kind, namespace, name| Object {
+    let of_group = |api_version, kind, namespace, name| ConflictTarget {
         api_version,
         kind,
         namespace,
@@ -256,8 +260,8 @@ fn watches_that_expire_and_others_who_write_all_the_time_change_nothing() {
         "backup-server-daemon-set",
     );
     let drift = json!({"spec": {"updateStrategy": {"rollingUpdate": {"maxUnavailable": "$N%"}}}});
-    let patches = |cluster: &Operated| {
-        let asked = cluster.asked_by(cluster.namespace, "etcd-lifeboat-operator");
+    let patches = |cluster: &OperatorCluster| {
+        let asked = cluster.audit_events(cluster.namespace, "etcd-lifeboat-operator");
         let mut patches = asked.iter().filter(|event| event["verb"] == "patch");
         let of_sets = |event: &&Value| event["objectRef"]["resource"] == "daemonsets";
         patches.by_ref().filter(of_sets).count()
@@ -320,7 +324,7 @@ fn with_200_backups_and_1000_requests_it_stays_small_and_quiet() {
     );
     let asked = || {
         cluster
-            .asked_by(cluster.namespace, "etcd-lifeboat-operator")
+            .audit_events(cluster.namespace, "etcd-lifeboat-operator")
             .len()
     };
     let pid = operator.child.id();

@@ -1,19 +1,19 @@
 //! Tests that the operator reports stale backups, with the node and the reason, when nodes and pods
 //! fail.
 
-use crate::support::cluster::{IMAGE, Operated, Operator, cluster, get, kept, stale};
+use crate::support::cluster::{IMAGE, Operator, OperatorCluster, cluster, get, kept, stale};
 use crate::support::node::{list, signal, wait_until};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
-use test_support::etcd_server::Server;
-use test_support::kubernetes::faults::Fault;
-use test_support::kubernetes::image::Image;
-use test_support::node_trees::Kind;
+use test_support::etcd_server::TestEtcd;
+use test_support::kubernetes::faults::ClusterFault;
+use test_support::kubernetes::image::FakeImage;
+use test_support::node_trees::NodeTreeKind;
 
 /// Shortens the schedule, so that a test can wait for a missed backup.
-fn often(cluster: &Operated) {
+fn often(cluster: &OperatorCluster) {
     wait_until("the default", || {
         get(cluster, &["backup", "default"]).map(|_| ())
     });
@@ -21,7 +21,7 @@ fn often(cluster: &Operated) {
     let _ = cluster.kubectl_ok(&["patch", "backup", "default", "--type=merge", "-p", patch]);
 }
 
-fn wait_until_well(cluster: &Operated, nodes: usize) {
+fn wait_until_well(cluster: &OperatorCluster, nodes: usize) {
     let has = if nodes == 1 {
         "1 node has"
     } else {
@@ -36,7 +36,7 @@ fn wait_until_well(cluster: &Operated, nodes: usize) {
 }
 
 /// Waits until the condition reports `node` as stale with `word`, and returns its message.
-fn wait_until_degraded(cluster: &Operated, node: &str, word: &str) -> String {
+fn wait_until_degraded(cluster: &OperatorCluster, node: &str, word: &str) -> String {
     wait_until(&format!("{word} on {node}"), || {
         let (holds, reason, message) = stale(cluster, "default")?;
         let named = message.contains(&format!("{node}: ")) && message.contains(word);
@@ -45,7 +45,7 @@ fn wait_until_degraded(cluster: &Operated, node: &str, word: &str) -> String {
 }
 
 /// Returns the pod name and process ID of a node's backup server.
-fn server(cluster: &Operated, node: &str) -> Option<(String, String)> {
+fn server(cluster: &OperatorCluster, node: &str) -> Option<(String, String)> {
     let pods = get(
         cluster,
         &[
@@ -67,11 +67,11 @@ fn server(cluster: &Operated, node: &str) -> Option<(String, String)> {
     Some((name, id.strip_prefix("process://")?.to_string()))
 }
 
-fn node_backup(cluster: &Operated, node: &str) -> Option<Value> {
+fn node_backup(cluster: &OperatorCluster, node: &str) -> Option<Value> {
     Some(get(cluster, &["nodebackup", node])?["status"].clone())
 }
 
-fn events(cluster: &Operated) -> String {
+fn events(cluster: &OperatorCluster) -> String {
     cluster.kubectl_ok(&[
         "get",
         "events",
@@ -82,7 +82,7 @@ fn events(cluster: &Operated) -> String {
 }
 
 #[test]
-fn a_node_whose_backups_stop_is_named_with_the_reason_until_they_go_on() {
+fn stale_node_is_reported_until_it_recovers() {
     let Some(mut cluster) = cluster(3, None) else {
         return;
     };
@@ -125,7 +125,7 @@ fn a_node_whose_backups_stop_is_named_with_the_reason_until_they_go_on() {
     // A crash-looping server is reported with its pod's status.
     cluster.add_image(
         IMAGE,
-        Image::of_program(Path::new("/bin/false")).with_system(),
+        FakeImage::from_binary(Path::new("/bin/false")).with_system(),
     );
     let (_, pid) = server(&cluster, "node-3").unwrap();
     signal("-KILL", &pid);
@@ -135,7 +135,7 @@ fn a_node_whose_backups_stop_is_named_with_the_reason_until_they_go_on() {
         "{message}"
     );
     let program = Path::new(env!("CARGO_BIN_EXE_etcd-lifeboat"));
-    cluster.add_image(IMAGE, Image::of_program(program).with_system());
+    cluster.add_image(IMAGE, FakeImage::from_binary(program).with_system());
     wait_until_well(&cluster, 3);
 
     // An evicted server is replaced before a backup is missed.
@@ -157,20 +157,20 @@ fn a_node_whose_backups_stop_is_named_with_the_reason_until_they_go_on() {
     wait_until_well(&cluster, 3);
 
     // The node itself reports that its member is down.
-    cluster.fault(Fault::Stop, "etcd/node-2").unwrap();
+    cluster.fault(ClusterFault::Stop, "etcd/node-2").unwrap();
     let message = wait_until_degraded(&cluster, "node-2", "the last attempt failed (member): ");
     assert!(message.contains("refused"), "{message}");
     let told = node_backup(&cluster, "node-2").unwrap();
     assert_eq!(told["lastAttempt"]["reason"], "member");
     assert!(told["problem"].is_string());
-    cluster.fault(Fault::Start, "etcd/node-2").unwrap();
+    cluster.fault(ClusterFault::Start, "etcd/node-2").unwrap();
     wait_until_well(&cluster, 3);
     assert!(node_backup(&cluster, "node-2").unwrap()["problem"].is_null());
 
     // An entire node goes down.
-    cluster.fault(Fault::Stop, "node/node-3").unwrap();
+    cluster.fault(ClusterFault::Stop, "node/node-3").unwrap();
     wait_until_degraded(&cluster, "node-3", "the node is not ready");
-    cluster.fault(Fault::Start, "node/node-3").unwrap();
+    cluster.fault(ClusterFault::Start, "node/node-3").unwrap();
     wait_until_well(&cluster, 3);
 
     // Each failure and recovery has an event.
@@ -215,7 +215,7 @@ fn a_node_whose_backups_stop_is_named_with_the_reason_until_they_go_on() {
 
 #[test]
 #[ignore = "a long story"]
-fn nodes_that_join_leave_are_relabelled_or_have_nothing_to_back_up_are_judged_as_they_are() {
+fn freshness_follows_node_membership_and_labels() {
     let Some(cluster) = cluster(3, None) else {
         return;
     };
@@ -223,8 +223,8 @@ fn nodes_that_join_leave_are_relabelled_or_have_nothing_to_back_up_are_judged_as
     let nodes = cluster.nodes();
     std::fs::remove_file(nodes[2].root.join("etc/kubernetes/manifests/etcd.yaml")).unwrap();
     // Another node has a learner.
-    let learner = Server::start_learner(cluster.member("node-2"));
-    Kind::Kubeadm.lay_out(
+    let learner = TestEtcd::start_learner(cluster.member("node-2"));
+    NodeTreeKind::Kubeadm.lay_out(
         &nodes[1].root,
         &learner.endpoint,
         learner.pki.as_ref().unwrap(),

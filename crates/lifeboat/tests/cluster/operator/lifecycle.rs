@@ -2,28 +2,28 @@
 //! coexists with OpenShift's operator.
 
 use crate::support::cluster::{
-    Operated, Operator, SET, cluster, condition, degraded, get, kept, stale,
+    Operator, OperatorCluster, SET, cluster, condition, degraded, get, kept, stale,
 };
 use crate::support::node;
 use crate::support::node::{told, wait_until};
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
-use test_support::kubernetes::faults::Fault;
-use test_support::kubernetes::openshift::Flavour;
+use test_support::kubernetes::faults::ClusterFault;
+use test_support::kubernetes::openshift::OpenShiftFlavor;
 
-fn patch(cluster: &Operated, etcd: &str) -> String {
+fn patch(cluster: &OperatorCluster, etcd: &str) -> String {
     let patch = format!(r#"{{"spec":{{"etcd":{etcd}}}}}"#);
     told(&cluster.kubectl(&["patch", "backup", "default", "--type=merge", "-p", &patch]))
 }
 
-fn patch_ok(cluster: &Operated, etcd: &str) {
+fn patch_ok(cluster: &OperatorCluster, etcd: &str) {
     let output = patch(cluster, etcd);
     assert!(output.contains("patched"), "{output}");
 }
 
 #[test]
-fn from_day_one_each_node_keeps_proven_backups_until_somebody_says_otherwise() {
+fn default_backup_runs_until_the_user_opts_out() {
     let Some(cluster) = cluster(3, None) else {
         return;
     };
@@ -247,7 +247,7 @@ fn with_retention_by_size_the_newest_that_fit_are_kept() {
 
 /// These checks share one cluster to save time.
 #[test]
-fn what_the_operator_says_of_itself_is_so() {
+fn help_examples_and_crd_descriptions_are_accurate() {
     let Some(cluster) = cluster(1, None) else {
         return;
     };
@@ -258,7 +258,7 @@ fn what_the_operator_says_of_itself_is_so() {
 }
 
 /// Checks the output of `kubectl explain` and the columns of `kubectl get`.
-fn the_custom_resources_explain_themselves(cluster: &Operated) {
+fn the_custom_resources_explain_themselves(cluster: &OperatorCluster) {
     let _operator = Operator::start(cluster, "a", &[]);
     // The operator of an example can have created it.
     wait_until("the default", || get(cluster, &["backup", "default"]));
@@ -319,7 +319,7 @@ fn the_custom_resources_explain_themselves(cluster: &Operated) {
     );
 }
 
-fn with_the_gate_off_nothing_is_made(cluster: &Operated) {
+fn with_the_gate_off_nothing_is_made(cluster: &OperatorCluster) {
     let operator = Operator::start(
         cluster,
         "a",
@@ -334,7 +334,7 @@ fn with_the_gate_off_nothing_is_made(cluster: &Operated) {
     assert!(!operator.log().contains("Backup/default was deleted"));
 }
 
-fn the_examples_of_the_operators_help_work_as_they_are_printed(cluster: &Operated) {
+fn the_examples_of_the_operators_help_work_as_they_are_printed(cluster: &OperatorCluster) {
     let help = told(&node::lifeboat(&["operator", "--help"]));
     let bin = Path::new(env!("CARGO_BIN_EXE_etcd-lifeboat"))
         .parent()
@@ -356,7 +356,7 @@ fn the_examples_of_the_operators_help_work_as_they_are_printed(cluster: &Operate
     }
 }
 
-fn the_examples_of_manifests_and_requests_work_as_they_are_printed(cluster: &Operated) {
+fn the_examples_of_manifests_and_requests_work_as_they_are_printed(cluster: &OperatorCluster) {
     let operator = Operator::start(cluster, "a", &["--controllers=*,-default-backup"]);
     operator.wait_for("acquired the lease");
     cluster.apply(
@@ -402,8 +402,8 @@ spec:
 }
 
 #[test]
-fn beside_upstreams_own_operator_nothing_is_double() {
-    let upstream = Flavour {
+fn nothing_is_duplicated_alongside_the_openshift_operator() {
+    let upstream = OpenShiftFlavor {
         upstream_backups: true,
     };
     let Some(cluster) = cluster(1, Some(upstream)) else {
@@ -518,7 +518,7 @@ fn of_two_operators_one_works_and_the_other_takes_over() {
     assert_eq!(jobs["items"].as_array().unwrap().len(), 1);
     // A leader that cannot reach the API server also exits, before another can take over.
     let mut second = second;
-    cluster.fault(Fault::Cut, "outside").unwrap();
+    cluster.fault(ClusterFault::Cut, "outside").unwrap();
     let ended = wait_until("the second one's end", || second.child.try_wait().unwrap());
     assert_eq!(ended.code(), Some(1));
     assert!(
@@ -526,7 +526,7 @@ fn of_two_operators_one_works_and_the_other_takes_over() {
         "{}",
         second.log()
     );
-    cluster.fault(Fault::Heal, "outside").unwrap();
+    cluster.fault(ClusterFault::Heal, "outside").unwrap();
     // On SIGTERM the leader releases the Lease, so that the next one need not wait.
     let mut third = Operator::start(&cluster, "third", &[]);
     third.wait_for("acquired the lease");

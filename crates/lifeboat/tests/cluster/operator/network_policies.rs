@@ -5,7 +5,7 @@
 
 use crate::support::cluster;
 use crate::support::cluster::{
-    IMAGE, METRICS, Operated, Operator, SHARED_MACHINE, get, manifests, pass_on,
+    IMAGE, METRICS, Operator, OperatorCluster, SHARED_MACHINE, get, manifests, pass_on,
 };
 use crate::support::node::{http_get, wait_until};
 use serde_json::Value;
@@ -14,7 +14,7 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use test_support::kubernetes::network_policy::nftables;
-use test_support::kubernetes::openshift::Flavour;
+use test_support::kubernetes::openshift::OpenShiftFlavor;
 use test_support::private_network::PrivateNetwork;
 
 /// The address of the API server's Service, which its certificate has.
@@ -49,7 +49,7 @@ fn labels() -> Value {
 }
 
 /// Enforces the cluster's NetworkPolicies for the operator's pod in `network`.
-fn enforce(cluster: &Operated, network: &PrivateNetwork) {
+fn enforce(cluster: &OperatorCluster, network: &PrivateNetwork) {
     let policies = get(cluster, &["-n", cluster.namespace, "networkpolicies"]).unwrap();
     let rules = nftables(policies["items"].as_array().unwrap(), &labels());
     set_rules(network, &rules);
@@ -96,7 +96,7 @@ fn outside() -> Option<PrivateNetwork> {
 
 /// Creates the network of the operator's pod, in which the API server has its Service address, and
 /// points the operator's kubeconfig at that address.
-fn network_of_pod(cluster: &mut Operated) -> PrivateNetwork {
+fn network_of_pod(cluster: &mut OperatorCluster) -> PrivateNetwork {
     let pod = PrivateNetwork::create().unwrap();
     pod.connect(&format!("{API_SERVER}/24"), &format!("{OPERATOR}/24"));
     let kubeconfig = std::fs::read_to_string(&cluster.kubeconfig).unwrap();
@@ -113,7 +113,7 @@ fn network_of_pod(cluster: &mut Operated) -> PrivateNetwork {
 }
 
 /// Starts the operator in the network of its pod.
-fn start_in(pod: &PrivateNetwork, cluster: &Operated) -> Operator {
+fn start_in(pod: &PrivateNetwork, cluster: &OperatorCluster) -> Operator {
     let in_pod = |command: &mut Command| {
         let mut inside = pod.command(Path::new(command.get_program()));
         let listen = |arg| {
@@ -130,12 +130,12 @@ fn start_in(pod: &PrivateNetwork, cluster: &Operated) -> Operator {
 }
 
 #[test]
-fn the_operator_works_where_openshift_denies_all_traffic_and_only_by_its_own_rule() {
+fn own_network_policy_admits_the_operator_under_default_deny() {
     let Some(outside) = outside() else {
         return;
     };
     outside.enter();
-    let Some(mut cluster) = cluster::cluster(1, Some(Flavour::default())) else {
+    let Some(mut cluster) = cluster::cluster(1, Some(OpenShiftFlavor::default())) else {
         return;
     };
     let pod = network_of_pod(&mut cluster);
@@ -172,7 +172,7 @@ fn the_operator_works_where_openshift_denies_all_traffic_and_only_by_its_own_rul
 }
 
 #[test]
-fn an_operator_that_starts_while_all_packets_are_lost_says_so_and_goes_on_when_they_arrive() {
+fn operator_reports_and_survives_packet_loss_at_startup() {
     let Some(outside) = outside() else {
         return;
     };
@@ -196,7 +196,7 @@ fn an_operator_that_starts_while_all_packets_are_lost_says_so_and_goes_on_when_t
 
 #[test]
 #[ignore = "takes two minutes"]
-fn an_operator_whose_connections_all_die_in_silence_soon_sees_each_change_again() {
+fn operator_recovers_from_silently_dropped_connections() {
     let Some(outside) = outside() else {
         return;
     };

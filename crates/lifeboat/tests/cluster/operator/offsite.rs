@@ -2,10 +2,10 @@
 //! store.
 #![cfg(feature = "offsite")]
 
-use crate::support::cluster::{Operated, Operator, annotate, cluster, edit, get};
+use crate::support::cluster::{Operator, OperatorCluster, annotate, cluster, edit, get};
 use crate::support::node::{command, lifeboat, log_file, text, told, wait_until};
 use serde_json::Value;
-use test_support::object_stores::{BUCKET, S3};
+use test_support::object_stores::{BUCKET, TestS3Server};
 
 fn target(url: &str, key: &str) -> String {
     format!(
@@ -19,7 +19,7 @@ spec: {{url: \"{url}\", recipients: [\"{key}\"], schedule: \"@every 2s\"}}
 }
 
 /// Returns each node's off-site status, as `status` reports it.
-fn copies(cluster: &Operated) -> Vec<Value> {
+fn copies(cluster: &OperatorCluster) -> Vec<Value> {
     let mut status = command(&["status", "--output", "json"]);
     let output = status
         .env("KUBECONFIG", cluster.cluster.kubeconfig())
@@ -31,16 +31,16 @@ fn copies(cluster: &Operated) -> Vec<Value> {
 }
 
 #[test]
-fn a_target_makes_each_node_copy_its_backups_and_a_wrong_one_is_reported() {
+fn nodes_upload_to_the_target_and_report_failures() {
     let Some(cluster) = cluster(2, None) else {
         return;
     };
-    let Some(store) = S3::start(cluster.dir()) else {
+    let Some(store) = TestS3Server::start(cluster.dir()) else {
         return;
     };
     let private = cluster.dir().join("private");
     let key = told(&lifeboat(&["offsite", "keygen", private.to_str().unwrap()]));
-    let settings = store.settings().into_iter();
+    let settings = store.client_env().into_iter();
     let literals = settings.map(|(name, value)| format!("--from-literal={name}={value}"));
     let literals: Vec<_> = literals.collect();
     let mut create = vec![
@@ -89,7 +89,7 @@ fn a_target_makes_each_node_copy_its_backups_and_a_wrong_one_is_reported() {
         "--key",
         private.to_str().unwrap(),
     ];
-    let output = command(&verify).envs(store.settings()).output().unwrap();
+    let output = command(&verify).envs(store.client_env()).output().unwrap();
     assert_eq!(
         told(&output).matches("intact: ").count(),
         2,
@@ -97,7 +97,7 @@ fn a_target_makes_each_node_copy_its_backups_and_a_wrong_one_is_reported() {
         told(&output)
     );
     let listed = command(&["offsite", "list", &url, "--output", "json"])
-        .envs(store.settings())
+        .envs(store.client_env())
         .output()
         .unwrap();
     let listed: Vec<Value> = serde_json::from_slice(&listed.stdout).unwrap();
@@ -126,11 +126,11 @@ impl Drop for Server {
 }
 
 #[test]
-fn a_server_beside_etcd_copies_as_the_target_says_with_the_credentials_of_its_node() {
+fn sidecar_uploads_with_the_credentials_of_its_node() {
     let Some(cluster) = cluster(1, None) else {
         return;
     };
-    let Some(store) = S3::start(cluster.dir()) else {
+    let Some(store) = TestS3Server::start(cluster.dir()) else {
         return;
     };
     let node = cluster.nodes().remove(0);
@@ -143,7 +143,7 @@ fn a_server_beside_etcd_copies_as_the_target_says_with_the_credentials_of_its_no
     assert!(credential.status.success(), "{}", told(&credential));
     let credentials = repository.join(".sidecar/offsite");
     std::fs::create_dir(&credentials).unwrap();
-    for (name, value) in store.settings() {
+    for (name, value) in store.client_env() {
         std::fs::write(credentials.join(name), value).unwrap();
     }
     let _operator = Operator::start(&cluster, "a", &[]);

@@ -3,23 +3,23 @@
 //! Each node has the platform's files with their real owners, and the platform's `Node` object.
 
 use crate::support::cluster;
-use crate::support::cluster::{Operated, Operator, annotate, edit, pass_on};
+use crate::support::cluster::{Operator, OperatorCluster, annotate, edit, pass_on};
 use crate::support::node::{command, fill_with_noise, told, wait_until};
 use rstest::rstest;
 use serde_json::{Value, json};
 use std::path::Path;
 use std::process::Command;
-use test_support::etcd_binaries::require_usual;
-use test_support::etcd_server::{Options, Server};
+use test_support::etcd_binaries::require_default;
+use test_support::etcd_server::{TestEtcd, TestEtcdOptions};
 use test_support::kubernetes::crd::constraints;
-use test_support::kubernetes::openshift::Flavour;
-use test_support::node_trees::Kind;
+use test_support::kubernetes::openshift::OpenShiftFlavor;
+use test_support::node_trees::NodeTreeKind;
 use test_support::node_trees::changed::{change_settings, harden, move_directory};
 use test_support::private_network::PrivateNetwork;
 
 /// The signs of a platform that are visible through the API server.
 #[derive(Default)]
-struct Shown {
+struct PlatformSigns {
     kubelet_version: &'static str,
     os_image: &'static str,
     labels: Value,
@@ -30,54 +30,54 @@ struct Shown {
     has_constraints: bool,
 }
 
-fn shown(kind: Kind) -> Shown {
-    let rke2 = |flags: &str| Shown {
+fn shown(kind: NodeTreeKind) -> PlatformSigns {
+    let rke2 = |flags: &str| PlatformSigns {
         kubelet_version: "v1.34.5+rke2r1",
         annotations: json!({"rke2.io/node-args": flags}),
-        ..Shown::default()
+        ..PlatformSigns::default()
     };
     match kind {
-        Kind::Rke2 => rke2(r#"["server"]"#),
-        Kind::Rke2Hardened => rke2(r#"["server","--profile","cis"]"#),
-        Kind::Rke2WithoutEtcd => rke2(r#"["server","--disable-etcd","true"]"#),
-        Kind::K3s | Kind::K3sWithSqlite => Shown {
+        NodeTreeKind::Rke2 => rke2(r#"["server"]"#),
+        NodeTreeKind::Rke2Hardened => rke2(r#"["server","--profile","cis"]"#),
+        NodeTreeKind::Rke2WithoutEtcd => rke2(r#"["server","--disable-etcd","true"]"#),
+        NodeTreeKind::K3s | NodeTreeKind::K3sWithSqlite => PlatformSigns {
             kubelet_version: "v1.34.5+k3s1",
-            ..Shown::default()
+            ..PlatformSigns::default()
         },
-        Kind::K0s => Shown {
+        NodeTreeKind::K0s => PlatformSigns {
             kubelet_version: "v1.34.5+k0s",
-            ..Shown::default()
+            ..PlatformSigns::default()
         },
-        Kind::MicroShift => Shown {
+        NodeTreeKind::MicroShift => PlatformSigns {
             has_constraints: true,
-            ..Shown::default()
+            ..PlatformSigns::default()
         },
-        Kind::Talos => Shown {
+        NodeTreeKind::Talos => PlatformSigns {
             os_image: "Talos (v1.12.3)",
-            ..Shown::default()
+            ..PlatformSigns::default()
         },
-        Kind::Kops | Kind::KopsContainerOs => Shown {
+        NodeTreeKind::Kops | NodeTreeKind::KopsContainerOs => PlatformSigns {
             labels: json!({"kops.k8s.io/kops-controller-pki": ""}),
             os_image: match kind {
-                Kind::Kops => "Ubuntu 24.04.3 LTS",
+                NodeTreeKind::Kops => "Ubuntu 24.04.3 LTS",
                 _ => "Container-Optimized OS from Google",
             },
-            ..Shown::default()
+            ..PlatformSigns::default()
         },
-        Kind::KubesprayKubeadm => Shown {
+        NodeTreeKind::KubesprayKubeadm => PlatformSigns {
             kubeadm: "certificatesDir: /etc/kubernetes/ssl\netcd: {local: {dataDir: /var/lib/etcd}}\n",
-            ..Shown::default()
+            ..PlatformSigns::default()
         },
-        Kind::Kubespray | Kind::KubesprayWithoutEtcd => Shown {
+        NodeTreeKind::Kubespray | NodeTreeKind::KubesprayWithoutEtcd => PlatformSigns {
             kubeadm: "certificatesDir: /etc/kubernetes/ssl\netcd: {external: {caFile: /etc/ssl/etcd/ssl/ca.pem}}\n",
-            ..Shown::default()
+            ..PlatformSigns::default()
         },
-        _ => Shown::default(),
+        _ => PlatformSigns::default(),
     }
 }
 
 /// Starts a cluster with one node of each of these platforms, each with its etcd member.
-fn cluster_of(kinds: &[Kind]) -> Option<Operated> {
+fn cluster_of(kinds: &[NodeTreeKind]) -> Option<OperatorCluster> {
     let Some(network) = PrivateNetwork::with_route() else {
         test_support::requirement::skip("no network of one's own: run as root, with iproute2");
         return None;
@@ -86,8 +86,11 @@ fn cluster_of(kinds: &[Kind]) -> Option<Operated> {
     // outlive the cluster.
     network.enter();
     std::mem::forget(network);
-    let is_openshift = matches!(kinds[0], Kind::OpenShift | Kind::OpenShiftWithFencing);
-    let cluster = cluster::cluster(kinds.len(), is_openshift.then(Flavour::default))?;
+    let is_openshift = matches!(
+        kinds[0],
+        NodeTreeKind::OpenShift | NodeTreeKind::OpenShiftWithFencing
+    );
+    let cluster = cluster::cluster(kinds.len(), is_openshift.then(OpenShiftFlavor::default))?;
     for (node, kind) in cluster.nodes().iter().zip(kinds) {
         for own in ["etc", "var/lib/kubelet"] {
             std::fs::remove_dir_all(node.root.join(own)).unwrap();
@@ -99,7 +102,7 @@ fn cluster_of(kinds: &[Kind]) -> Option<Operated> {
     Some(cluster)
 }
 
-fn show(cluster: &Operated, node: &str, shown: &Shown) {
+fn show(cluster: &OperatorCluster, node: &str, shown: &PlatformSigns) {
     let patch = |more: &[&str], patch: &Value| {
         let patch = patch.to_string();
         let what = ["patch", "node", node, "--type=merge", "-p", &patch];
@@ -149,7 +152,7 @@ fn listen_at_etcds_own_port(endpoint: &str) {
 }
 
 /// What `kubectl lifeboat status` shows of a node.
-fn status(cluster: &Operated, node: &str) -> Option<Value> {
+fn status(cluster: &OperatorCluster, node: &str) -> Option<Value> {
     let output = command(&["status", "--output", "json"])
         .env("KUBECONFIG", cluster.outside_kubeconfig())
         .output()
@@ -195,26 +198,34 @@ fn archived(root: &Path) -> Vec<String> {
 
 #[rstest]
 #[case::openshift(
-    Kind::OpenShift,
+    NodeTreeKind::OpenShift,
     "openshift",
     "static-pod-resources/etcd-pod-7/etcd-pod.yaml"
 )]
 #[case::openshift_with_fencing(
-    Kind::OpenShiftWithFencing,
+    NodeTreeKind::OpenShiftWithFencing,
     "openshift",
     "static-pod-resources/etcd-pod-7/etcd-pod.yaml"
 )]
-#[case::microshift(Kind::MicroShift, "microshift", "var/lib/microshift/version")]
-#[case::hardened_rke2(Kind::Rke2Hardened, "rke2", "var/lib/rancher/rke2/server/token")]
-#[case::kubespray_with_kubeadm(Kind::KubesprayKubeadm, "kubeadm", "etc/kubernetes/ssl/ca.key")]
-#[case::kubespray(Kind::Kubespray, "kubespray", "etc/etcd.env")]
-#[case::kops(Kind::Kops, "kops", "srv/kubernetes/ca.crt")]
-#[case::kops_on_container_os(Kind::KopsContainerOs, "kops", "etc/srv/kubernetes/ca.crt")]
-#[case::k0s(Kind::K0s, "k0s", "var/lib/k0s/pki/ca.key")]
+#[case::microshift(NodeTreeKind::MicroShift, "microshift", "var/lib/microshift/version")]
+#[case::hardened_rke2(
+    NodeTreeKind::Rke2Hardened,
+    "rke2",
+    "var/lib/rancher/rke2/server/token"
+)]
+#[case::kubespray_with_kubeadm(
+    NodeTreeKind::KubesprayKubeadm,
+    "kubeadm",
+    "etc/kubernetes/ssl/ca.key"
+)]
+#[case::kubespray(NodeTreeKind::Kubespray, "kubespray", "etc/etcd.env")]
+#[case::kops(NodeTreeKind::Kops, "kops", "srv/kubernetes/ca.crt")]
+#[case::kops_on_container_os(NodeTreeKind::KopsContainerOs, "kops", "etc/srv/kubernetes/ca.crt")]
+#[case::k0s(NodeTreeKind::K0s, "k0s", "var/lib/k0s/pki/ca.key")]
 // Talos generates its files from the machine configuration.
-#[case::talos(Kind::Talos, "talos", "")]
-fn an_installation_makes_proven_backups_on_the_platform_and_goes_on_when_etcd_starts_again(
-    #[case] kind: Kind,
+#[case::talos(NodeTreeKind::Talos, "talos", "")]
+fn platform_is_backed_up_across_an_etcd_restart(
+    #[case] kind: NodeTreeKind,
     #[case] platform: &str,
     #[case] needed: &str,
 ) {
@@ -222,11 +233,14 @@ fn an_installation_makes_proven_backups_on_the_platform_and_goes_on_when_etcd_st
         return;
     };
     let node = cluster.nodes().remove(0);
-    if matches!(kind, Kind::MicroShift | Kind::K0s | Kind::Talos) {
+    if matches!(
+        kind,
+        NodeTreeKind::MicroShift | NodeTreeKind::K0s | NodeTreeKind::Talos
+    ) {
         listen_at_etcds_own_port(&node.etcd_endpoint);
     }
     // A small database is always streamed, not read from its file.
-    let reads_file = kind == Kind::KubesprayKubeadm;
+    let reads_file = kind == NodeTreeKind::KubesprayKubeadm;
     if reads_file {
         fill_with_noise(cluster.member(&node.name), 8);
     }
@@ -249,7 +263,7 @@ fn an_installation_makes_proven_backups_on_the_platform_and_goes_on_when_etcd_st
             (records(&node.root).first()?["source"] == "file").then_some(())
         });
     }
-    kind.start_etcd(&node.root);
+    kind.apply_startup_permissions(&node.root);
     // The next backup may have started before the restart.
     let sequence = record["sequence"].as_u64().unwrap() + 2;
     wait_until("a backup after etcd has started again", || {
@@ -257,7 +271,7 @@ fn an_installation_makes_proven_backups_on_the_platform_and_goes_on_when_etcd_st
     });
     // Ansible has replaced the file that the pod mounts.
     let problem = match kind {
-        Kind::Kubespray => "/etc/etcd.env: the file was replaced",
+        NodeTreeKind::Kubespray => "/etc/etcd.env: the file was replaced",
         _ => "",
     };
     wait_until("that all is well", || {
@@ -272,16 +286,20 @@ fn an_installation_makes_proven_backups_on_the_platform_and_goes_on_when_etcd_st
 }
 
 #[rstest]
-#[case::rke2(Kind::Rke2Hardened, Kind::Rke2WithoutEtcd, "uses etcd on other nodes")]
-#[case::kubespray(
-    Kind::Kubespray,
-    Kind::KubesprayWithoutEtcd,
+#[case::rke2(
+    NodeTreeKind::Rke2Hardened,
+    NodeTreeKind::Rke2WithoutEtcd,
     "uses etcd on other nodes"
 )]
-#[case::k3s(Kind::K3s, Kind::K3sWithSqlite, "SQLite")]
+#[case::kubespray(
+    NodeTreeKind::Kubespray,
+    NodeTreeKind::KubesprayWithoutEtcd,
+    "uses etcd on other nodes"
+)]
+#[case::k3s(NodeTreeKind::K3s, NodeTreeKind::K3sWithSqlite, "SQLite")]
 fn a_control_plane_node_without_etcd_is_not_missed_and_says_why(
-    #[case] with: Kind,
-    #[case] without: Kind,
+    #[case] with: NodeTreeKind,
+    #[case] without: NodeTreeKind,
     #[case] why: &str,
 ) {
     let Some(cluster) = cluster_of(&[with, without]) else {
@@ -310,10 +328,10 @@ fn a_control_plane_node_without_etcd_is_not_missed_and_says_why(
 }
 
 #[rstest]
-#[case::certificates_of_kubeadm(Kind::Kubeadm, "/opt/kubernetes/pki", "ca.key")]
-#[case::data_of_rke2(Kind::Rke2, "/data/rke2", "server/token")]
-fn files_in_another_place_are_reported_with_the_flag_that_shows_them_to_pods(
-    #[case] kind: Kind,
+#[case::certificates_of_kubeadm(NodeTreeKind::Kubeadm, "/opt/kubernetes/pki", "ca.key")]
+#[case::data_of_rke2(NodeTreeKind::Rke2, "/data/rke2", "server/token")]
+fn relocated_files_are_reported_with_the_flag_to_mount_them(
+    #[case] kind: NodeTreeKind,
     #[case] directory: &str,
     #[case] needed: &str,
 ) {
@@ -322,7 +340,7 @@ fn files_in_another_place_are_reported_with_the_flag_that_shows_them_to_pods(
     };
     let node = cluster.nodes().remove(0);
     // The RKE2 fixture already has its data in that directory.
-    if kind == Kind::Kubeadm {
+    if kind == NodeTreeKind::Kubeadm {
         move_directory(&node.root, "/etc/kubernetes/pki", directory);
         change_settings(&node.root, "/var/lib/etcd", "/data/etcd");
     }
@@ -345,8 +363,8 @@ fn files_in_another_place_are_reported_with_the_flag_that_shows_them_to_pods(
 }
 
 #[test]
-fn a_hardened_node_with_ipv6_alone_makes_proven_backups() {
-    let kind = Kind::Rke2Hardened;
+fn hardened_ipv6_only_node_is_backed_up() {
+    let kind = NodeTreeKind::Rke2Hardened;
     let Some(cluster) = cluster_of(&[kind]) else {
         return;
     };
@@ -366,16 +384,16 @@ fn a_hardened_node_with_ipv6_alone_makes_proven_backups() {
 
 #[test]
 fn a_second_etcd_beside_the_one_of_a_hardened_node_is_backed_up_too() {
-    let Some(cluster) = cluster_of(&[Kind::Kubespray]) else {
+    let Some(cluster) = cluster_of(&[NodeTreeKind::Kubespray]) else {
         return;
     };
     let node = cluster.nodes().remove(0);
-    let options = Options {
+    let options = TestEtcdOptions {
         tls: true,
         pki: cluster.member(&node.name).pki.clone(),
-        ..Options::default()
+        ..TestEtcdOptions::default()
     };
-    let events = Server::start_with(&require_usual().unwrap(), &options);
+    let events = TestEtcd::start_with(&require_default().unwrap(), &options);
     let flag = "- --etcd-servers";
     let overrides = format!("{flag}-overrides=/events#{}\n    {flag}=", events.endpoint);
     change_settings(&node.root, &format!("{flag}="), &overrides);
@@ -397,8 +415,8 @@ fn a_second_etcd_beside_the_one_of_a_hardened_node_is_backed_up_too() {
 }
 
 #[test]
-fn talos_keeps_proven_copies_on_a_volume_of_each_node() {
-    let Some(cluster) = cluster_of(&[Kind::Talos]) else {
+fn talos_keeps_backups_on_a_volume() {
+    let Some(cluster) = cluster_of(&[NodeTreeKind::Talos]) else {
         return;
     };
     let node = cluster.nodes().remove(0);
@@ -421,7 +439,7 @@ fn talos_keeps_proven_copies_on_a_volume_of_each_node() {
 }
 
 #[test]
-fn a_cluster_whose_control_plane_has_no_nodes_is_shown_the_page_that_helps() {
+fn status_points_to_systemd_without_control_plane_nodes() {
     // By default, k0s registers only its workers as nodes.
     let Some(cluster) = cluster::cluster(1, None) else {
         return;
@@ -447,8 +465,8 @@ fn a_cluster_whose_control_plane_has_no_nodes_is_shown_the_page_that_helps() {
 }
 
 #[test]
-fn a_node_with_other_files_than_expected_is_shown_with_the_missing_directory() {
-    let Some(cluster) = cluster_of(&[Kind::K0s]) else {
+fn unexpected_layout_is_reported_with_the_missing_directory() {
+    let Some(cluster) = cluster_of(&[NodeTreeKind::K0s]) else {
         return;
     };
     let node = cluster.nodes().remove(0);

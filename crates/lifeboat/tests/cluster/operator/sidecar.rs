@@ -2,14 +2,16 @@
 //!
 //! The sidecar runs as a plain process here. The tests on real nodes cover the static pod.
 
-use crate::support::cluster::{Operated, Operator, SET, annotate, cluster, condition, edit, get};
+use crate::support::cluster::{
+    Operator, OperatorCluster, SET, annotate, cluster, condition, edit, get,
+};
 use crate::support::node;
 use crate::support::node::{list, log_file, newest, text, told, wait_until};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::Child;
 use std::time::Duration;
-use test_support::kubernetes::faults::Fault;
+use test_support::kubernetes::faults::ClusterFault;
 
 /// A backup server with the flags that it has in etcd's static pod.
 struct Sidecar {
@@ -58,7 +60,7 @@ impl Drop for Sidecar {
     }
 }
 
-fn create_credential(cluster: &Operated, node: &str, root: &Path) -> std::process::Output {
+fn create_credential(cluster: &OperatorCluster, node: &str, root: &Path) -> std::process::Output {
     let repository = root.join("var/lib/etcd-auto-backup");
     // As behind a load balancer, the API server's certificate has the name but not the address.
     let kubeconfig = std::fs::read_to_string(cluster.outside_kubeconfig()).unwrap();
@@ -81,7 +83,7 @@ fn create_credential(cluster: &Operated, node: &str, root: &Path) -> std::proces
 }
 
 #[test]
-fn a_server_beside_etcd_follows_the_backup_without_a_restart_and_goes_on_without_the_api_server() {
+fn sidecar_follows_edits_and_survives_an_api_server_outage() {
     let Some(mut cluster) = cluster(1, None) else {
         return;
     };
@@ -165,7 +167,7 @@ fn a_server_beside_etcd_follows_the_backup_without_a_restart_and_goes_on_without
 
     // After a restart without an API server, the sidecar uses its cached settings.
     drop(operator);
-    cluster.fault(Fault::Stop, "kube-apiserver").unwrap();
+    cluster.fault(ClusterFault::Stop, "kube-apiserver").unwrap();
     let before = newest(&repository);
     wait_until("newer backups", || {
         (newest(&repository) != before).then_some(())
@@ -177,7 +179,9 @@ fn a_server_beside_etcd_follows_the_backup_without_a_restart_and_goes_on_without
     wait_until("newer backups", || {
         (newest(&repository) != before).then_some(())
     });
-    cluster.fault(Fault::Start, "kube-apiserver").unwrap();
+    cluster
+        .fault(ClusterFault::Start, "kube-apiserver")
+        .unwrap();
 
     // Deleting the Backup opts out.
     wait_until("its end", || {
@@ -198,7 +202,7 @@ fn a_server_beside_etcd_follows_the_backup_without_a_restart_and_goes_on_without
 }
 
 #[test]
-fn the_credential_of_a_node_is_good_for_that_node_alone_and_for_nothing_else() {
+fn credential_is_limited_to_its_own_node() {
     let Some(cluster) = cluster(2, None) else {
         return;
     };
@@ -313,7 +317,7 @@ fn the_credential_of_a_node_is_good_for_that_node_alone_and_for_nothing_else() {
 }
 
 #[test]
-fn of_two_servers_on_a_node_one_works_and_the_other_says_so_and_takes_over() {
+fn second_server_stands_by_and_takes_over() {
     let Some(cluster) = cluster(1, None) else {
         return;
     };

@@ -6,7 +6,7 @@
 use super::proxies::{Kind, Proxy, USERINFO};
 use crate::plugin::kubeconfigs;
 use crate::plugin::kubeconfigs::{CLUSTER, Case, Expected};
-use crate::support::cluster::{Operated, Operator, cluster_of_images, installed, kept};
+use crate::support::cluster::{Operator, OperatorCluster, cluster_of_images, installed, kept};
 use crate::support::node::{told, wait_until};
 use base64::Engine;
 use serde_json::json;
@@ -18,9 +18,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tempfile::TempDir;
-use test_support::http_server::{HttpServer, answer};
+use test_support::http_server::{HttpServer, http_response};
 use test_support::kubernetes::binaries;
-use test_support::kubernetes::image::Image;
+use test_support::kubernetes::image::FakeImage;
 use test_support::private_network::PrivateNetwork;
 use test_support::requirement::skip;
 
@@ -46,7 +46,7 @@ struct Laptop {
 }
 
 impl Laptop {
-    fn new(cluster: &Operated) -> Self {
+    fn new(cluster: &OperatorCluster) -> Self {
         let (dir, pki) = (cluster.dir().join("laptop"), cluster.dir().join("pki"));
         let read = |path: &Path| std::fs::read_to_string(path).unwrap();
         let admin = read(cluster.kubeconfig());
@@ -214,14 +214,14 @@ fn create_version_1_certificate(pki: &Path) {
 }
 
 /// Returns the usual image, except that `hold` prints nothing at first, like a defragmentation.
-fn image_with_slow_hold(dir: &Path) -> Image {
+fn image_with_slow_hold(dir: &Path) -> FakeImage {
     let (wrapper, seconds) = (dir.join("wrapper"), SILENCE.as_secs());
     let script = format!(
         "#!/bin/sh\n[ \"$1\" = hold ] && /bin/sleep {seconds}\nexec /real/etcd-lifeboat \"$@\"\n"
     );
     std::fs::write(&wrapper, script).unwrap();
     std::fs::set_permissions(&wrapper, PermissionsExt::from_mode(0o755)).unwrap();
-    let image = Image::of_program(&wrapper).with_system();
+    let image = FakeImage::from_binary(&wrapper).with_system();
     image.with_directory(Path::new(PROGRAM).parent().unwrap(), "/real")
 }
 
@@ -312,9 +312,9 @@ fn check_oidc_refresh(laptop: &Laptop, first: Client) -> Option<String> {
         {
             json!({"access_token": "a", "id_token": id_token, "refresh_token": "rotated"})
         } else {
-            return answer(400, "");
+            return http_response(400, "");
         };
-        let answer = String::from_utf8(answer(200, &body.to_string())).unwrap();
+        let answer = String::from_utf8(http_response(200, &body.to_string())).unwrap();
         answer
             .replacen("\r\n", "\r\nContent-Type: application/json\r\n", 1)
             .into()

@@ -8,7 +8,7 @@ mod space;
 mod unreliable_link;
 mod upgrade_check;
 
-use crate::support::cluster::{Operated, Operator, cluster, get, kubectl_lifeboat, stale};
+use crate::support::cluster::{Operator, OperatorCluster, cluster, get, kubectl_lifeboat, stale};
 use crate::support::node;
 use crate::support::node::{examples, list, told, wait_until};
 use serde_json::Value;
@@ -17,11 +17,11 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Instant;
 use test_support::kubernetes::binaries;
-use test_support::kubernetes::faults::Fault;
-use unreliable_link::BadWay;
+use test_support::kubernetes::faults::ClusterFault;
+use unreliable_link::UnreliableLink;
 
 #[test]
-fn a_person_sees_what_there_is_asks_for_more_and_is_told_what_is_wrong() {
+fn status_list_and_backup_report_state_and_problems() {
     let Some(mut cluster) = cluster(3, None) else {
         return;
     };
@@ -44,7 +44,7 @@ fn a_person_sees_what_there_is_asks_for_more_and_is_told_what_is_wrong() {
         let (holds, reason, _) = stale(&cluster, "default")?;
         (!holds && reason == "AsExpected").then_some(())
     });
-    let status = |cluster: &Operated| -> (Option<i32>, Value) {
+    let status = |cluster: &OperatorCluster| -> (Option<i32>, Value) {
         let output = kubectl_lifeboat(cluster, &["status", "--output", "json"]);
         (
             output.status.code(),
@@ -134,14 +134,14 @@ fn a_person_sees_what_there_is_asks_for_more_and_is_told_what_is_wrong() {
     );
 
     // `status` shows a member that is down.
-    cluster.fault(Fault::Stop, "etcd/node-1").unwrap();
+    cluster.fault(ClusterFault::Stop, "etcd/node-1").unwrap();
     wait_until("the stale node", || {
         let (code, overview) = status(&cluster);
         let row = &overview["nodes"][0];
         let problem = row["problem"].as_str()?;
         (code == Some(1) && row["state"] == "stale" && problem.contains("(member)")).then_some(())
     });
-    cluster.fault(Fault::Start, "etcd/node-1").unwrap();
+    cluster.fault(ClusterFault::Start, "etcd/node-1").unwrap();
 
     // The examples in the help work.
     let bin = Path::new(env!("CARGO_BIN_EXE_etcd-lifeboat"))
@@ -291,7 +291,7 @@ spec:
 }
 
 #[test]
-fn a_backup_comes_to_the_machine_of_whoever_asks_whole_and_proven_or_not_at_all() {
+fn export_delivers_a_verified_backup_or_nothing() {
     let Some(cluster) = cluster(1, None) else {
         return;
     };
@@ -445,7 +445,7 @@ fn a_backup_comes_to_the_machine_of_whoever_asks_whole_and_proven_or_not_at_all(
 
     // Export over a slow connection that breaks never, once, or on every attempt.
     for (cuts, whole) in [(0, true), (1, true), (2, false)] {
-        let way = BadWay::to(&cluster.outside_kubeconfig(), cluster.dir(), cuts);
+        let way = UnreliableLink::to(&cluster.outside_kubeconfig(), cluster.dir(), cuts);
         let args = ["export", &what, "--to", interrupted.to_str().unwrap()];
         let config = ["--kubeconfig", way.kubeconfig.to_str().unwrap()];
         let output = node::lifeboat(&[&args[..], &config].concat());

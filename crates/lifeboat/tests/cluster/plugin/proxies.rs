@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
-use test_support::kubernetes::cluster::Cluster;
+use test_support::kubernetes::cluster::TestCluster;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
@@ -36,7 +36,12 @@ pub(crate) struct Proxy {
 }
 
 impl Proxy {
-    pub(crate) fn start(cluster: &Cluster, kind: Kind, host: &str, backend: SocketAddr) -> Proxy {
+    pub(crate) fn start(
+        cluster: &TestCluster,
+        kind: Kind,
+        host: &str,
+        backend: SocketAddr,
+    ) -> Proxy {
         let tls = acceptor(&cluster.dir().join("pki"));
         let connections = Arc::new(AtomicUsize::new(0));
         let counter = connections.clone();

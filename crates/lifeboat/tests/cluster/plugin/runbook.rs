@@ -1,7 +1,7 @@
 //! Tests that the printable runbook describes a real cluster, escapes untrusted node data, and is
 //! reported when it is out of date.
 
-use crate::support::cluster::{Operated, cluster};
+use crate::support::cluster::{OperatorCluster, cluster};
 use crate::support::node::told;
 use serde_json::Value;
 use std::path::Path;
@@ -21,7 +21,7 @@ fn text(output: &Output) -> String {
 }
 
 /// Returns the exit code of `status` and its `runbook` field.
-fn remembered(cluster: &Operated) -> (Option<i32>, Value) {
+fn remembered(cluster: &OperatorCluster) -> (Option<i32>, Value) {
     let status = lifeboat(
         &cluster.outside_kubeconfig(),
         &["status", "--output", "json"],
@@ -31,7 +31,7 @@ fn remembered(cluster: &Operated) -> (Option<i32>, Value) {
 }
 
 #[test]
-fn a_person_prints_what_to_do_and_learns_when_the_page_is_out_of_date() {
+fn runbook_is_generated_and_reported_when_outdated() {
     let Some(mut cluster) = cluster(3, None) else {
         return;
     };

@@ -1,7 +1,7 @@
 //! Tests that `space` makes a full etcd accept writes again, both through the plugin and on a node.
 
 use crate::support::cluster::{
-    Operated, Operator, get, kubectl_lifeboat, kubectl_lifeboat_as, small_cluster,
+    Operator, OperatorCluster, get, kubectl_lifeboat, kubectl_lifeboat_as, small_cluster,
 };
 use crate::support::manual::page;
 use crate::support::node::{command, text, told, wait_until};
@@ -71,11 +71,11 @@ fn is_taken(written: Result<Value, kube::Error>) -> bool {
     }
 }
 
-fn create(cluster: &Operated, number: usize) -> bool {
+fn create(cluster: &OperatorCluster, number: usize) -> bool {
     create_report(cluster, &report(number))
 }
 
-fn create_report(cluster: &Operated, report: &Value) -> bool {
+fn create_report(cluster: &OperatorCluster, report: &Value) -> bool {
     let body = serde_json::to_vec(report).unwrap();
     let request = Request::new(PATH).create(&PostParams::default(), body);
     let client = cluster.client();
@@ -83,7 +83,7 @@ fn create_report(cluster: &Operated, report: &Value) -> bool {
 }
 
 /// Fills etcd with versions of one report.
-fn fill_with_old_versions(cluster: &Operated) {
+fn fill_with_old_versions(cluster: &OperatorCluster) {
     assert!(create(cluster, 0));
     let client = cluster.client();
     let change = |number: usize| {
@@ -97,7 +97,7 @@ fn fill_with_old_versions(cluster: &Operated) {
 }
 
 /// Creates reports until live data alone exceeds the quota.
-fn fill_with_reports(cluster: &Operated) {
+fn fill_with_reports(cluster: &OperatorCluster) {
     let fill_from = |first: usize| {
         let mut numbers = first..1000;
         let refused = numbers.find(|number| !create(cluster, *number));
@@ -113,26 +113,26 @@ fn fill_with_reports(cluster: &Operated) {
 }
 
 /// Creates a report with a finalizer.
-fn create_held(cluster: &Operated) {
+fn create_held(cluster: &OperatorCluster) {
     let mut held = report(0);
     held["metadata"] = json!({"name": "held", "finalizers": ["example.com/mine"]});
     held["text"] = "".into();
     assert!(create_report(cluster, &held));
 }
 
-fn reports(cluster: &Operated) -> Vec<String> {
+fn reports(cluster: &OperatorCluster) -> Vec<String> {
     let names = cluster.kubectl_ok(&["get", "policyreports", "-o", "name"]);
     names.lines().map(str::to_string).collect()
 }
 
 /// Starts a cluster with a small etcd quota, a first backup and the CRD of the reports.
-fn with_reports() -> Option<(Operated, Operator)> {
+fn with_reports() -> Option<(OperatorCluster, Operator)> {
     let cluster = small_cluster(1, QUOTA_MIB)?;
     let operator = prepare(&cluster);
     Some((cluster, operator))
 }
 
-fn prepare(cluster: &Operated) -> Operator {
+fn prepare(cluster: &OperatorCluster) -> Operator {
     let operator = Operator::start(cluster, "a", &[]);
     wait_until("a backup", || {
         let report = get(cluster, &["nodebackups"])?;
@@ -146,7 +146,7 @@ fn prepare(cluster: &Operated) -> Operator {
 }
 
 /// The kubeconfig of an account that has only the permissions of this `ClusterRole`.
-fn account_with(cluster: &Operated, name: &str, role: &str) -> PathBuf {
+fn account_with(cluster: &OperatorCluster, name: &str, role: &str) -> PathBuf {
     cluster.apply(role);
     let _ = cluster.kubectl_ok(&["create", "serviceaccount", name]);
     let _ = cluster.kubectl_ok(&[
@@ -160,7 +160,7 @@ fn account_with(cluster: &Operated, name: &str, role: &str) -> PathBuf {
 }
 
 /// Accounts with the documented permissions for `status`, and with only the required ones.
-fn status_accounts(cluster: &Operated) -> [PathBuf; 2] {
+fn status_accounts(cluster: &OperatorCluster) -> [PathBuf; 2] {
     let page = page("concepts/security");
     let mut blocks = page
         .split("```yaml\n")
@@ -175,7 +175,7 @@ fn status_accounts(cluster: &Operated) -> [PathBuf; 2] {
     ]
 }
 
-fn status(cluster: &Operated, kubeconfig: &Path) -> (Option<i32>, Value) {
+fn status(cluster: &OperatorCluster, kubeconfig: &Path) -> (Option<i32>, Value) {
     let output = kubectl_lifeboat_as(kubeconfig, cluster, &["status", "--output=json"]);
     let status = serde_json::from_slice(&output.stdout);
     (
@@ -185,7 +185,7 @@ fn status(cluster: &Operated, kubeconfig: &Path) -> (Option<i32>, Value) {
 }
 
 #[test]
-fn a_person_lets_a_full_etcd_take_writes_again_from_their_own_machine() {
+fn plugin_frees_space_in_a_full_etcd() {
     let Some(cluster) = small_cluster(3, QUOTA_MIB) else {
         return;
     };
@@ -262,7 +262,7 @@ const DELETE: [&str; 4] = [
 ];
 
 #[test]
-fn reports_that_do_not_fit_are_deleted_by_those_who_may_and_come_back() {
+fn delete_needs_permission_and_its_objects_are_restorable() {
     let Some((cluster, _operator)) = with_reports() else {
         return;
     };
@@ -329,7 +329,7 @@ fn reports_that_do_not_fit_are_deleted_by_those_who_may_and_come_back() {
 }
 
 /// Gives the node an `admin.conf` whose address nobody holds, as with kube-vip when etcd is full.
-fn lose_the_shared_address(cluster: &Operated, root: &Path, unused: &TcpSocket) {
+fn lose_the_shared_address(cluster: &OperatorCluster, root: &Path, unused: &TcpSocket) {
     let admin = std::fs::read_to_string(cluster.cluster.kubeconfig()).unwrap();
     let (_, rest) = admin.split_once("https://127.0.0.1:").unwrap();
     let port: String = rest.chars().take_while(char::is_ascii_digit).collect();
@@ -345,7 +345,7 @@ fn lose_the_shared_address(cluster: &Operated, root: &Path, unused: &TcpSocket) 
 }
 
 #[test]
-fn the_command_on_a_node_deletes_reports_as_its_administrator_through_the_local_api_server() {
+fn delete_on_a_node_uses_the_local_api_server() {
     let Some((cluster, _operator)) = with_reports() else {
         return;
     };

@@ -8,12 +8,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-pub(crate) struct BadWay {
+pub(crate) struct UnreliableLink {
     pub(crate) kubeconfig: PathBuf,
 }
 
-impl BadWay {
-    pub(crate) fn to(kubeconfig: &Path, dir: &Path, cuts: usize) -> BadWay {
+impl UnreliableLink {
+    pub(crate) fn to(kubeconfig: &Path, dir: &Path, cuts: usize) -> UnreliableLink {
         let text = std::fs::read_to_string(kubeconfig).unwrap();
         let server = text.split("https://").nth(1).unwrap();
         let server: String = server
@@ -38,7 +38,7 @@ impl BadWay {
                 std::thread::spawn(move || slowly(&mut down.0, &mut down.1, &cuts_left));
             }
         });
-        BadWay { kubeconfig: path }
+        UnreliableLink { kubeconfig: path }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Tests that `upgrade-check` finds upgrade blockers on a real API server, and that the commands
 //! that it prints fix them.
 
-use crate::support::cluster::{Operated, Operator, cluster, get, kubectl_lifeboat};
+use crate::support::cluster::{Operator, OperatorCluster, cluster, get, kubectl_lifeboat};
 use crate::support::manual::{blocks, page};
 use crate::support::node::{told, wait_until};
 use serde_json::{Value, json};
@@ -47,7 +47,7 @@ spec:
 }
 
 /// Returns the JSON report of `upgrade-check` and its exit code.
-fn check(cluster: &Operated, more: &[&str]) -> (Value, i32) {
+fn check(cluster: &OperatorCluster, more: &[&str]) -> (Value, i32) {
     let flags = [&["upgrade-check", "--output=json"], more].concat();
     let output = kubectl_lifeboat(cluster, &flags);
     let answer = serde_json::from_slice(&output.stdout);
@@ -64,7 +64,7 @@ fn checks(answer: &Value) -> Vec<&str> {
 }
 
 /// Runs a command as it is printed.
-fn run(cluster: &Operated, command: &str) {
+fn run(cluster: &OperatorCluster, command: &str) {
     let kubectl = test_support::kubernetes::binaries::require()
         .unwrap()
         .program("kubectl");
@@ -210,7 +210,7 @@ fn what_breaks_an_upgrade_is_found_and_mended_by_the_printed_commands() {
 }
 
 #[test]
-fn the_api_server_refuses_the_feature_gates_that_its_release_has_lost() {
+fn api_server_rejects_removed_and_locked_feature_gates() {
     let Some(kubernetes) = test_support::kubernetes::binaries::require() else {
         return;
     };

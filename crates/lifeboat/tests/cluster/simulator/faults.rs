@@ -3,47 +3,47 @@
 use crate::simulator::{field, options, wait_for_field};
 use crate::support::node::{told, wait_until};
 use std::time::Duration;
-use test_support::kubernetes::cluster::Cluster;
-use test_support::kubernetes::conflict::{ConflictingWriter, Object};
-use test_support::kubernetes::faults::Fault;
+use test_support::kubernetes::cluster::TestCluster;
+use test_support::kubernetes::conflict::{ConflictTarget, ConflictingWriter};
+use test_support::kubernetes::faults::ClusterFault;
 
 #[test]
 #[ignore = "for whoever changes the simulated cluster: takes some minutes"]
-fn each_part_can_be_stopped_frozen_cut_off_and_mended() {
-    let Some(mut cluster) = options(3).as_ref().map(Cluster::start) else {
+fn components_can_be_stopped_frozen_partitioned_and_healed() {
+    let Some(mut cluster) = options(3).as_ref().map(TestCluster::start) else {
         return;
     };
-    let fault = |cluster: &mut Cluster, fault, part: &str| cluster.fault(fault, part).unwrap();
-    let ready = |cluster: &Cluster, count: usize| {
+    let fault = |cluster: &mut TestCluster, fault, part: &str| cluster.fault(fault, part).unwrap();
+    let ready = |cluster: &TestCluster, count: usize| {
         wait_until(&format!("{count} ready nodes"), || {
             (cluster.ready_nodes() == count).then_some(())
         });
     };
     // A powered-off node and one whose kubelet is cut off both become unready, and recover.
-    fault(&mut cluster, Fault::Stop, "node/node-2");
-    fault(&mut cluster, Fault::Cut, "kubelet/node-3");
+    fault(&mut cluster, ClusterFault::Stop, "node/node-2");
+    fault(&mut cluster, ClusterFault::Cut, "kubelet/node-3");
     ready(&cluster, 1);
-    fault(&mut cluster, Fault::Start, "node/node-2");
-    fault(&mut cluster, Fault::Heal, "kubelet/node-3");
+    fault(&mut cluster, ClusterFault::Start, "node/node-2");
+    fault(&mut cluster, ClusterFault::Heal, "kubelet/node-3");
     ready(&cluster, 3);
     // etcd tolerates one failed member. With two, quorum is lost and writes fail.
-    fault(&mut cluster, Fault::Freeze, "etcd/node-1");
-    let write = |cluster: &Cluster, name: &str| {
+    fault(&mut cluster, ClusterFault::Freeze, "etcd/node-1");
+    let write = |cluster: &TestCluster, name: &str| {
         let args = ["create", "configmap", name, "--request-timeout=10s"];
         cluster.kubectl(&args).status.success()
     };
     wait_until("a write with two members", || {
         write(&cluster, "two").then_some(())
     });
-    fault(&mut cluster, Fault::Stop, "etcd/node-2");
+    fault(&mut cluster, ClusterFault::Stop, "etcd/node-2");
     assert!(!write(&cluster, "one"));
-    fault(&mut cluster, Fault::Thaw, "etcd/node-1");
-    fault(&mut cluster, Fault::Start, "etcd/node-2");
+    fault(&mut cluster, ClusterFault::Thaw, "etcd/node-1");
+    fault(&mut cluster, ClusterFault::Start, "etcd/node-2");
     wait_until("a write with three members", || {
         write(&cluster, "three").then_some(())
     });
     // Without the controller manager, a Deployment creates no pods.
-    fault(&mut cluster, Fault::Stop, "kube-controller-manager");
+    fault(&mut cluster, ClusterFault::Stop, "kube-controller-manager");
     let image = "--image=lifeboat.test/host";
     let _ = cluster.kubectl_ok(&[
         "create",
@@ -56,7 +56,7 @@ fn each_part_can_be_stopped_frozen_cut_off_and_mended() {
     ]);
     std::thread::sleep(Duration::from_secs(2));
     assert_eq!(cluster.kubectl_ok(&["get", "pods", "-o", "name"]), "");
-    fault(&mut cluster, Fault::Start, "kube-controller-manager");
+    fault(&mut cluster, ClusterFault::Start, "kube-controller-manager");
     wait_for_field(
         &cluster,
         &["deployment", "waits"],
@@ -64,18 +64,18 @@ fn each_part_can_be_stopped_frozen_cut_off_and_mended() {
         "1",
     );
     // The API server itself.
-    fault(&mut cluster, Fault::Freeze, "kube-apiserver");
+    fault(&mut cluster, ClusterFault::Freeze, "kube-apiserver");
     assert!(
         !cluster
             .kubectl(&["get", "nodes", "--request-timeout=2s"])
             .status
             .success()
     );
-    fault(&mut cluster, Fault::Thaw, "kube-apiserver");
+    fault(&mut cluster, ClusterFault::Thaw, "kube-apiserver");
     ready(&cluster, 3);
     // Cutting off external clients does not affect the nodes.
     let outside = cluster.outside_kubeconfig();
-    let from_outside = |cluster: &Cluster| {
+    let from_outside = |cluster: &TestCluster| {
         let kubeconfig = ["--kubeconfig", outside.to_str().unwrap()];
         let args = ["get", "nodes", "--request-timeout=2s"];
         cluster
@@ -84,19 +84,19 @@ fn each_part_can_be_stopped_frozen_cut_off_and_mended() {
             .success()
     };
     assert!(from_outside(&cluster));
-    fault(&mut cluster, Fault::Cut, "outside");
+    fault(&mut cluster, ClusterFault::Cut, "outside");
     assert!(!from_outside(&cluster));
     ready(&cluster, 3);
-    fault(&mut cluster, Fault::Heal, "outside");
+    fault(&mut cluster, ClusterFault::Heal, "outside");
     assert!(from_outside(&cluster));
-    let error = cluster.fault(Fault::Stop, "nonsense").unwrap_err();
+    let error = cluster.fault(ClusterFault::Stop, "nonsense").unwrap_err();
     assert!(error.contains("there are kube-apiserver"), "{error}");
 }
 
 #[test]
 #[ignore = "for whoever changes the simulated cluster: takes some minutes"]
-fn watches_expire_and_somebody_else_writes() {
-    let Some(mut cluster) = options(1).as_ref().map(Cluster::start) else {
+fn watches_expire_and_writes_conflict() {
+    let Some(mut cluster) = options(1).as_ref().map(TestCluster::start) else {
         return;
     };
     let _ = cluster.kubectl_ok(&["create", "configmap", "contested"]);
@@ -105,7 +105,7 @@ fn watches_expire_and_somebody_else_writes() {
         &["configmap", "contested"],
         ".metadata.resourceVersion",
     );
-    let watch = |cluster: &Cluster| {
+    let watch = |cluster: &TestCluster| {
         let path = format!(
             "/api/v1/namespaces/default/configmaps?watch=true&timeoutSeconds=1&resourceVersion={version}"
         );
@@ -116,7 +116,7 @@ fn watches_expire_and_somebody_else_writes() {
         !before.contains("Expired") && !before.contains("too old"),
         "{before}"
     );
-    let object = Object {
+    let object = ConflictTarget {
         api_version: "v1",
         kind: "ConfigMap",
         namespace: Some("default"),

@@ -8,20 +8,20 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 use test_support::kubernetes::binaries;
-use test_support::kubernetes::cluster::Cluster;
-use test_support::kubernetes::image::Image;
-use test_support::kubernetes::openshift::Flavour;
+use test_support::kubernetes::cluster::TestCluster;
+use test_support::kubernetes::image::FakeImage;
+use test_support::kubernetes::openshift::OpenShiftFlavor;
 use test_support::scratch_dir;
 
 #[test]
-fn a_daemon_set_of_backup_servers_keeps_proven_backups_on_each_node_with_few_rights() {
+fn unprivileged_daemon_set_backs_up_each_node() {
     let Some(mut options) = options(3) else {
         return;
     };
     let program = Path::new(env!("CARGO_BIN_EXE_etcd-lifeboat"));
-    let image = Image::of_program(program).with_system();
+    let image = FakeImage::from_binary(program).with_system();
     options.images = options.images.with("lifeboat.test/etcd-lifeboat", image);
-    let cluster = Cluster::start(&options);
+    let cluster = TestCluster::start(&options);
     cluster.apply(
         "
 apiVersion: apps/v1
@@ -77,10 +77,10 @@ fn it_looks_like_openshift_to_whoever_asks() {
     let Some(mut options) = options(1) else {
         return;
     };
-    options.openshift = Some(Flavour {
+    options.openshift = Some(OpenShiftFlavor {
         upstream_backups: true,
     });
-    let cluster = Cluster::start(&options);
+    let cluster = TestCluster::start(&options);
     for (object, path, value) in [
         (
             ["clusterversion", "version"],
@@ -184,7 +184,7 @@ fn the_older_kubernetes_runs_as_well() {
     let oldest = binaries::VERSIONS.into_iter().min().unwrap();
     let older = binaries::find(oldest).expect("`cargo xtask kubernetes --all` has built it");
     options.kubernetes = older;
-    let cluster = Cluster::start(&options);
+    let cluster = TestCluster::start(&options);
     let version = cluster.kubectl_ok(&["get", "--raw", "/version"]);
     assert!(version.contains(&format!("v{oldest}.")), "{version}");
     let _ = cluster.kubectl_ok(&[
@@ -213,7 +213,7 @@ const HOLDS: &str = "LIFEBOAT_TEST_HOLDS_A_CLUSTER";
 #[test]
 #[ignore = "no test, but what the next one kills"]
 fn holds_a_cluster_until_it_is_killed() {
-    let cluster = Cluster::start(&options(1).unwrap());
+    let cluster = TestCluster::start(&options(1).unwrap());
     let image = "--image=lifeboat.test/host";
     let _ = cluster.kubectl_ok(&[
         "create",
@@ -239,7 +239,7 @@ fn holds_a_cluster_until_it_is_killed() {
 }
 
 #[test]
-fn a_killed_test_leaves_no_process_and_no_folder_that_the_next_one_does_not_clear() {
+fn killed_test_leaves_no_processes_or_directories() {
     if options(1).is_none() {
         return;
     }
@@ -269,7 +269,7 @@ fn a_killed_test_leaves_no_process_and_no_folder_that_the_next_one_does_not_clea
         (processes(&left) == 0 && processes("987654") == 0).then_some(())
     });
     // Every test that starts a cluster also does this.
-    scratch_dir::clear_left("lifeboat-cluster-");
+    scratch_dir::remove_stale_dirs("lifeboat-cluster-");
     wait_until("its folder to go", || {
         (!Path::new(&left).exists()).then_some(())
     });

@@ -4,13 +4,13 @@ use crate::simulator::{field, options, wait_for_field};
 use crate::support::node::wait_until;
 use std::time::{Duration, Instant};
 use test_support::kubernetes::binaries;
-use test_support::kubernetes::cluster::Cluster;
-use test_support::kubernetes::image::Image;
+use test_support::kubernetes::cluster::TestCluster;
+use test_support::kubernetes::image::FakeImage;
 
 #[test]
 #[ignore = "for whoever changes the simulated cluster: takes some minutes"]
 fn daemon_sets_jobs_and_cron_jobs_run_to_their_end() {
-    let Some(cluster) = options(3).as_ref().map(Cluster::start) else {
+    let Some(cluster) = options(3).as_ref().map(TestCluster::start) else {
         return;
     };
     assert_eq!(cluster.ready_nodes(), 3);
@@ -131,13 +131,13 @@ spec:
 
 #[test]
 #[ignore = "for whoever changes the simulated cluster: takes some minutes"]
-fn pods_restart_end_and_are_confined_as_they_say_and_reach_the_api_by_their_account() {
+fn pods_honor_restart_policy_security_context_and_account() {
     let Some(mut options) = options(1) else {
         return;
     };
-    let kubectl = Image::of_program(&options.kubernetes.program("kubectl"));
+    let kubectl = FakeImage::from_binary(&options.kubernetes.program("kubectl"));
     options.images = options.images.with("lifeboat.test/kubectl", kubectl);
-    let cluster = Cluster::start(&options);
+    let cluster = TestCluster::start(&options);
     cluster.apply(
         "
 apiVersion: v1

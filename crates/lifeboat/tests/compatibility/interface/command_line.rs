@@ -89,7 +89,7 @@ pub(super) fn rejected(released: &Value) -> Vec<String> {
 }
 
 pub(super) fn observe() -> Value {
-    let mut hidden = Hidden::default();
+    let mut hidden = HiddenNames::default();
     hidden.scan(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"));
     let mut found = json!({});
     let mut names = vec![String::new(), PLUGIN.into()];
@@ -185,13 +185,13 @@ fn visible_flags(help: &str) -> BTreeMap<String, BTreeSet<String>> {
 
 /// Candidates for the names that the help does not show.
 #[derive(Default)]
-struct Hidden {
+struct HiddenNames {
     commands: BTreeSet<String>,
     flags: BTreeSet<String>,
     values: BTreeSet<String>,
 }
 
-impl Hidden {
+impl HiddenNames {
     fn scan(&mut self, path: &Path) {
         if let Ok(entries) = path.read_dir() {
             return entries.for_each(|entry| self.scan(&entry.unwrap().path()));

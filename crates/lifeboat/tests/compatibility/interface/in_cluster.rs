@@ -7,17 +7,17 @@ use super::command_line::{PLUGIN, command};
 use super::manifests::{crds, manifests};
 use super::merge;
 use crate::support::cluster::{
-    OTHER_IMAGE, Operated, Operator, SHARED_MACHINE, bare_cluster, get, other_program,
+    OTHER_IMAGE, Operator, OperatorCluster, SHARED_MACHINE, bare_cluster, get, other_program,
 };
 use crate::support::full_etcd;
-use crate::support::node::{Agent, log_file, text, told, wait_until};
+use crate::support::node::{BackupServerProcess, log_file, text, told, wait_until};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::process::{Command, Output};
-use test_support::etcd_binaries::require_usual;
-use test_support::etcd_server::Server;
-use test_support::kubernetes::faults::Fault;
+use test_support::etcd_binaries::require_default;
+use test_support::etcd_server::TestEtcd;
+use test_support::kubernetes::faults::ClusterFault;
 
 /// The keys of these objects are data, such as the names of backups or resources.
 const MAPS: [&str; 4] = ["reasons", "resources", "sha256", "writers"];
@@ -29,7 +29,7 @@ const BACKGROUND_RESULT: &str = "next_upgrade";
 const WEB: &str = "configmap web -n default";
 
 struct Scenario {
-    cluster: Operated,
+    cluster: OperatorCluster,
     /// The working directory of all commands.
     dir: PathBuf,
     found: Value,
@@ -132,7 +132,7 @@ impl Scenario {
     }
 
     /// A second backup server, which uploads its backups and whose repository is in `backups`.
-    fn start_server(&self) -> Agent {
+    fn start_server(&self) -> BackupServerProcess {
         std::fs::write(
             self.dir.join("public"),
             self.run_ok("offsite keygen private"),
@@ -145,7 +145,7 @@ impl Scenario {
         );
         command.arg("--schedule=@every 5s").stderr(log_file(&log));
         let child = command.spawn().unwrap();
-        let server = Agent { child, log };
+        let server = BackupServerProcess { child, log };
         wait_until("the server's first backup", || {
             self.run("verify latest --backup-path backups")
                 .status
@@ -197,7 +197,7 @@ impl Scenario {
         self.plugin_json("diff", &format!("configmaps -n default --at {before}"));
     }
 
-    fn observe_metrics(&mut self, operator: &Operator, server: &Agent) {
+    fn observe_metrics(&mut self, operator: &Operator, server: &BackupServerProcess) {
         let of_server = wait_until(
             "the metrics of a backup, an upload and the change log",
             || {
@@ -323,7 +323,7 @@ impl Scenario {
     }
 
     fn observe_full_etcd(&mut self) {
-        let server = Server::start_with(&require_usual().unwrap(), &full_etcd::quota(8));
+        let server = TestEtcd::start_with(&require_default().unwrap(), &full_etcd::quota(8));
         full_etcd::fill_up(&server, full_etcd::KEYS);
         let endpoint = &server.endpoint;
         self.json(
@@ -347,7 +347,9 @@ impl Scenario {
             .replace("10.0.0.5", "127.0.0.1");
         std::fs::write(manifest, pod).unwrap();
         self.diagnose();
-        self.cluster.fault(Fault::Stop, "etcd/node-1").unwrap();
+        self.cluster
+            .fault(ClusterFault::Stop, "etcd/node-1")
+            .unwrap();
         self.diagnose();
         self.run("cluster-backup $NODE --backup-dir backups");
         self.run("offsite copy file:///dev/null/missing --recipients public --backup-path backups");

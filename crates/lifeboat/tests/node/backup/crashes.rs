@@ -2,7 +2,7 @@
 //!
 //! Existing backups remain, every listed backup is intact, and the next run removes the leftovers.
 
-use crate::support::node::fixture::Stage;
+use crate::support::node::fixture::RepositoryFixture;
 use crate::support::node::{assert_all_whole, backup_once, command, lifeboat, names, text, told};
 use std::path::Path;
 use std::process::Output;
@@ -10,7 +10,7 @@ use std::process::Output;
 const LEFT_BY_A_CRASH: [&str; 2] = [".partial-", ".removing-"];
 
 /// Returns the names of the temporary directories that a crash left behind.
-fn left(repository: &Path) -> Vec<String> {
+fn leftovers(repository: &Path) -> Vec<String> {
     let entries = std::fs::read_dir(repository).unwrap().flatten();
     entries
         .filter_map(|entry| entry.file_name().into_string().ok())
@@ -33,18 +33,18 @@ fn killed_at(step: u64, args: &[&str]) -> (bool, Output) {
     (survived, output)
 }
 
-impl Stage {
+impl RepositoryFixture {
     /// Takes a backup and asserts that the run removed the leftovers.
     fn next_run(&self, step: u64) {
         let output = backup_once(&self.server, &self.repository, &[]);
         assert!(output.status.success(), "{step}: {}", told(&output));
-        assert_eq!(left(&self.repository), [""; 0], "{step}");
+        assert_eq!(leftovers(&self.repository), [""; 0], "{step}");
     }
 }
 
 #[test]
-fn a_backup_that_is_killed_before_any_step_is_there_whole_or_not_at_all() {
-    let Some(stage) = Stage::with_backups(3) else {
+fn killed_backup_is_published_intact_or_not_at_all() {
+    let Some(stage) = RepositoryFixture::with_backups(3) else {
         return;
     };
     let config = stage.dir.path().join("config");
@@ -99,8 +99,8 @@ fn a_backup_that_is_killed_before_any_step_is_there_whole_or_not_at_all() {
 }
 
 #[test]
-fn a_retention_that_is_killed_before_any_step_takes_nothing_but_what_was_to_go() {
-    let Some(stage) = Stage::with_backups(3) else {
+fn killed_prune_removes_only_expired_backups() {
+    let Some(stage) = RepositoryFixture::with_backups(3) else {
         return;
     };
     let args = [
@@ -146,7 +146,7 @@ fn a_retention_that_is_killed_before_any_step_takes_nothing_but_what_was_to_go()
 
 #[test]
 fn a_sweep_that_is_killed_before_any_step_is_finished_by_the_next_run() {
-    let Some(stage) = Stage::with_backups(3) else {
+    let Some(stage) = RepositoryFixture::with_backups(3) else {
         return;
     };
     let left_before = [".partial-2020-01-01_000000", ".removing-2020-01-01_000001"];
@@ -170,7 +170,7 @@ fn a_sweep_that_is_killed_before_any_step_is_finished_by_the_next_run() {
         }
         let (survived, _) = killed_at(step, &args);
         assert!(!survived);
-        assert!(!left(&stage.repository).is_empty(), "{step}");
+        assert!(!leftovers(&stage.repository).is_empty(), "{step}");
         assert_all_whole(&stage.repository);
         stage.next_run(step);
     }

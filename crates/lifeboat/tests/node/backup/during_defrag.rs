@@ -9,11 +9,11 @@ use std::path::Path;
 use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
-use test_support::etcd_binaries::require_usual;
-use test_support::etcd_server::Server;
-use test_support::faulty_disk::{FaultyDisk, Filesystem};
+use test_support::etcd_binaries::require_default;
+use test_support::etcd_server::TestEtcd;
+use test_support::faulty_disk::{FaultyDisk, FaultyDiskFormat};
 
-fn start_backup(server: &Server, repository: &Path, source: &str) -> Child {
+fn start_backup(server: &TestEtcd, repository: &Path, source: &str) -> Child {
     let data_dir = server.data_dir();
     let args = [
         "--data-dir",
@@ -28,7 +28,7 @@ fn start_backup(server: &Server, repository: &Path, source: &str) -> Child {
     command.spawn().unwrap()
 }
 
-fn is_defragmenting(server: &Server) -> bool {
+fn is_defragmenting(server: &TestEtcd) -> bool {
     let snap = server.db().parent().unwrap().read_dir().unwrap();
     let mut names = snap.map(|entry| entry.unwrap().file_name().into_string().unwrap());
     names.any(|name| name.starts_with("db.tmp."))
@@ -36,10 +36,10 @@ fn is_defragmenting(server: &Server) -> bool {
 
 #[test]
 fn a_backup_begins_after_the_defragmentation_and_has_everything() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     fill_with_noise(&server, 96);
     let dir = TempDir::new().unwrap();
     std::thread::scope(|scope| {
@@ -77,13 +77,13 @@ fn a_backup_begins_after_the_defragmentation_and_has_everything() {
 fn etcd_does_not_wait_for_a_backup_when_it_defragments_its_database(
     #[values("file", "stream")] source: &str,
 ) {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let Some(disk) = FaultyDisk::mount(Filesystem::Ext4, 600) else {
+    let Some(disk) = FaultyDisk::mount(FaultyDiskFormat::Ext4, 600) else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     fill_with_noise(&server, 96);
     let repository = disk.path().join("backups");
     let backup = start_backup(&server, &repository, source);

@@ -1,13 +1,15 @@
 //! Tests that every node keeps taking backups during a rolling etcd upgrade.
 
-use crate::support::node::{Agent, assert_all_whole, lifeboat, names, text, told, wait_until};
+use crate::support::node::{
+    BackupServerProcess, assert_all_whole, lifeboat, names, text, told, wait_until,
+};
 use serde_json::Value;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use tempfile::TempDir;
-use test_support::etcd_binaries::{Version, require};
-use test_support::etcd_client::Client;
-use test_support::etcd_server::{Options, Server};
+use test_support::etcd_binaries::{EtcdMinorVersion, require};
+use test_support::etcd_client::BlockingEtcdClient;
+use test_support::etcd_server::{TestEtcd, TestEtcdOptions};
 
 fn newest_record(repository: &Path) -> Option<Value> {
     let newest = names(repository, "backup").into_iter().next()?;
@@ -16,11 +18,14 @@ fn newest_record(repository: &Path) -> Option<Value> {
 }
 
 #[test]
-fn each_node_keeps_whole_backups_while_its_cluster_goes_from_3_5_to_3_6() {
-    let (Some(old), Some(new)) = (require(Version(3, 5)), require(Version(3, 6))) else {
+fn backups_stay_intact_during_upgrade_from_3_5_to_3_6() {
+    let (Some(old), Some(new)) = (
+        require(EtcdMinorVersion(3, 5)),
+        require(EtcdMinorVersion(3, 6)),
+    ) else {
         return;
     };
-    let mut servers = Server::start_cluster(&old, &Options::default(), 3);
+    let mut servers = TestEtcd::start_cluster(&old, &TestEtcdOptions::default(), 3);
     let dir = TempDir::new().unwrap();
     let repositories: Vec<_> = (0..3)
         .map(|node| dir.path().join(node.to_string()))
@@ -32,7 +37,7 @@ fn each_node_keeps_whole_backups_while_its_cluster_goes_from_3_5_to_3_6() {
             let logs = repository.with_extension("logs");
             std::fs::create_dir(&logs).unwrap();
             let flags = ["--schedule", "@every 1s", "--type", "None"];
-            Agent::start_logging_in(server, repository, &logs, &flags)
+            BackupServerProcess::start_logging_in(server, repository, &logs, &flags)
         })
         .collect();
     // Write continuously, through whichever member is up.
@@ -44,7 +49,10 @@ fn each_node_keeps_whole_backups_while_its_cluster_goes_from_3_5_to_3_6() {
         .collect();
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            let clients: Vec<_> = endpoints.iter().map(|at| Client::connect(at)).collect();
+            let clients: Vec<_> = endpoints
+                .iter()
+                .map(|at| BlockingEtcdClient::connect(at))
+                .collect();
             for number in 0usize.. {
                 if stop.load(Ordering::Relaxed) {
                     return;
@@ -67,7 +75,7 @@ fn each_node_keeps_whole_backups_while_its_cluster_goes_from_3_5_to_3_6() {
             };
             version("3.5.");
             server.stop();
-            server.start_again(&new);
+            server.restart(&new);
             version("3.6.");
         }
         // Once all members are upgraded, the cluster version and the storage version follow.

@@ -7,11 +7,11 @@ use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::Child;
 use tempfile::TempDir;
-use test_support::etcd_binaries::require_usual;
-use test_support::etcd_server::{Options, Server};
+use test_support::etcd_binaries::require_default;
+use test_support::etcd_server::{TestEtcd, TestEtcdOptions};
 
 /// kubespray's environment file for a member.
-fn kubespray(server: &Server) -> String {
+fn kubespray(server: &TestEtcd) -> String {
     let mut text = format!("ETCD_LISTEN_CLIENT_URLS={}\n", server.endpoint);
     if let Some(pki) = &server.pki {
         for (name, path) in [
@@ -27,7 +27,7 @@ fn kubespray(server: &Server) -> String {
 }
 
 /// Returns kubeadm manifests whose API server stores some resources in another etcd.
-fn kubeadm(main: &Server, overrides: &str) -> [(&'static str, String); 2] {
+fn kubeadm(main: &TestEtcd, overrides: &str) -> [(&'static str, String); 2] {
     let pod = |name: &str, flags: String| {
         format!("spec:\n  containers:\n  - name: {name}\n    command: [{name}, {flags}]\n")
     };
@@ -60,16 +60,16 @@ fn on_node(root: &Path, args: &[&str]) -> std::process::Output {
 }
 
 #[test]
-fn a_second_etcd_is_backed_up_in_a_repository_of_its_own_and_restored_from_it() {
-    let Some(binaries) = require_usual() else {
+fn second_etcd_is_backed_up_to_its_own_repository() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let tls = Options {
+    let tls = TestEtcdOptions {
         tls: true,
-        ..Options::default()
+        ..TestEtcdOptions::default()
     };
     // Each etcd has its own CA.
-    let [main, events] = [(); 2].map(|()| Server::start_with(&binaries, &tls));
+    let [main, events] = [(); 2].map(|()| TestEtcd::start_with(&binaries, &tls));
     main.client().put(b"/registry/pods/default/a", b"a pod");
     events
         .client()
@@ -126,7 +126,7 @@ fn a_second_etcd_is_backed_up_in_a_repository_of_its_own_and_restored_from_it() 
 }
 
 /// Puts the certificates of a server where they are on the node.
-fn copy_pki(server: &Server, root: &Path) {
+fn copy_pki(server: &TestEtcd, root: &Path) {
     let pki = server.pki.as_ref().unwrap();
     for path in [&pki.ca, &pki.client_cert, &pki.client_key] {
         let place = root.join(text(path).trim_start_matches('/'));
@@ -181,11 +181,11 @@ impl Drop for Agent {
 
 #[test]
 fn a_second_etcd_that_is_down_holds_up_nothing_and_is_reported() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let main = Server::start(&binaries);
-    let mut events = Server::start(&binaries);
+    let main = TestEtcd::start(&binaries);
+    let mut events = TestEtcd::start(&binaries);
     main.client().put(b"/registry/pods/default/a", b"a pod");
     events
         .client()
@@ -240,7 +240,7 @@ fn a_second_etcd_that_is_down_holds_up_nothing_and_is_reported() {
         (!of(None).contains(&before)).then_some(())
     });
     assert_eq!(of(Some("events")), kept);
-    events.start_again(&binaries);
+    events.restart(&binaries);
     wait_until("backups of it again", || {
         of(Some("events"))
             .iter()
@@ -260,10 +260,10 @@ fn a_second_etcd_that_is_down_holds_up_nothing_and_is_reported() {
 
 #[test]
 fn a_directory_that_only_looks_like_that_of_a_second_etcd_is_foreign() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     let dir = TempDir::new().unwrap();
     let repository = dir.path().join("backups");
     let made = node::backup_once(&server, &repository, &[]);

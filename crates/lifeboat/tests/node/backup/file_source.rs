@@ -12,17 +12,23 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tempfile::TempDir;
-use test_support::etcd_binaries::{Version, require_usual};
-use test_support::etcd_server::{Prepared, Server};
-use test_support::faulty_disk::{FaultyDisk, Filesystem};
+use test_support::etcd_binaries::{EtcdMinorVersion, require_default};
+use test_support::etcd_server::{PreparedMember, TestEtcd};
+use test_support::faulty_disk::{FaultyDisk, FaultyDiskFormat};
 
 const MIB: u64 = 1 << 20;
 
 #[rstest]
-fn a_copy_of_the_file_is_what_etcds_own_tools_take_for_a_snapshot(
-    #[values(Version(3, 4), Version(3, 5), Version(3, 6), Version(3, 7))] version: Version,
+fn file_snapshot_is_accepted_by_etcd_tools(
+    #[values(
+        EtcdMinorVersion(3, 4),
+        EtcdMinorVersion(3, 5),
+        EtcdMinorVersion(3, 6),
+        EtcdMinorVersion(3, 7)
+    )]
+    version: EtcdMinorVersion,
 ) {
-    let Some(disk) = FaultyDisk::mount(Filesystem::Xfs, 600) else {
+    let Some(disk) = FaultyDisk::mount(FaultyDiskFormat::Xfs, 600) else {
         return;
     };
     let Some(server) = server_on(Some(version), &disk, 8) else {
@@ -58,14 +64,14 @@ fn a_copy_of_the_file_is_what_etcds_own_tools_take_for_a_snapshot(
             .unwrap();
         assert!(output.status.success(), "{}", told(&output));
     }
-    let member = Prepared::new(&server.binaries);
+    let member = PreparedMember::new(&server.binaries);
     let data_dir = member.data_dir();
     let own = member.flags();
     let mut restore = vec!["restore", text(&copied), "--data-dir", text(&data_dir)];
     restore.extend(own.iter().map(String::as_str));
     let output = lifeboat(&restore);
     assert!(output.status.success(), "{}", told(&output));
-    let restored = Prepared::start(vec![member]).remove(0);
+    let restored = PreparedMember::start(vec![member]).remove(0);
     assert_eq!(
         restored.etcdctl_ok(&["get", "newest", "--print-value-only"]),
         "value\n"
@@ -86,7 +92,7 @@ fn cached_bytes(path: &Path) -> u64 {
 
 #[test]
 fn a_backup_leaves_the_memory_of_the_machine_to_etcd() {
-    let Some(disk) = FaultyDisk::mount(Filesystem::Xfs, 900) else {
+    let Some(disk) = FaultyDisk::mount(FaultyDiskFormat::Xfs, 900) else {
         return;
     };
     let Some(server) = server_on(None, &disk, 64) else {
@@ -122,13 +128,13 @@ fn read_from_disk_bytes(dir: &Path) -> u64 {
 fn a_snapshot_is_read_back_within_the_limit_of_the_bandwidth() {
     const LIMIT_MIB: u64 = 16;
     // Without reflinks, all of it is written and read back.
-    let Some(disk) = FaultyDisk::mount(Filesystem::Ext4, 400) else {
+    let Some(disk) = FaultyDisk::mount(FaultyDiskFormat::Ext4, 400) else {
         return;
     };
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     fill_with_noise(&server, 48);
     let repository = disk.path().join("backups");
     let before = read_from_disk_bytes(disk.path());
@@ -153,11 +159,11 @@ fn a_snapshot_is_read_back_within_the_limit_of_the_bandwidth() {
 }
 
 #[test]
-fn a_small_database_is_streamed_and_a_file_that_cannot_be_read_gives_no_backup() {
-    let Some(binaries) = require_usual() else {
+fn file_source_streams_small_databases_and_fails_on_missing_file() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     let dir = TempDir::new().unwrap();
     let repository = dir.path().join("backups");
     let record = backup(&server, &repository, "file");
@@ -180,12 +186,12 @@ fn a_small_database_is_streamed_and_a_file_that_cannot_be_read_gives_no_backup()
 
 #[test]
 fn what_etcd_acknowledged_but_has_not_written_yet_is_in_the_snapshot() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let mut member = Prepared::new(&binaries);
+    let mut member = PreparedMember::new(&binaries);
     member.flag("--backend-batch-interval=1h");
-    let server = Prepared::start(vec![member]).remove(0);
+    let server = PreparedMember::start(vec![member]).remove(0);
     fill_with_noise(&server, 8);
     let dir = TempDir::new().unwrap();
     let repository = dir.path().join("backups");
@@ -198,10 +204,10 @@ fn what_etcd_acknowledged_but_has_not_written_yet_is_in_the_snapshot() {
 
 #[test]
 fn a_file_on_which_the_member_does_not_work_is_refused() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let (server, other) = (Server::start(&binaries), Server::start(&binaries));
+    let (server, other) = (TestEtcd::start(&binaries), TestEtcd::start(&binaries));
     fill_with_noise(&server, 8);
     fill_with_noise(&other, 12);
     let dir = TempDir::new().unwrap();
@@ -229,13 +235,13 @@ fn a_file_on_which_the_member_does_not_work_is_refused() {
 
 #[test]
 fn a_file_that_the_member_did_not_hold_until_it_was_read_gives_no_backup() {
-    let Some(disk) = FaultyDisk::mount(Filesystem::Ext4, 400) else {
+    let Some(disk) = FaultyDisk::mount(FaultyDiskFormat::Ext4, 400) else {
         return;
     };
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let mut server = Server::start(&binaries);
+    let mut server = TestEtcd::start(&binaries);
     fill_with_noise(&server, 96);
     let repository = disk.path().join("backups");
     let data_dir = server.data_dir();
@@ -246,7 +252,7 @@ fn a_file_that_the_member_did_not_hold_until_it_was_read_gives_no_backup() {
     wait_for_first_mib(&repository);
     let frozen = disk.freeze();
     server.stop();
-    server.start_again(&binaries);
+    server.restart(&binaries);
     drop(frozen);
     let output = running.wait_with_output().unwrap();
     assert_eq!(output.status.code(), Some(1), "{}", told(&output));
@@ -254,8 +260,8 @@ fn a_file_that_the_member_did_not_hold_until_it_was_read_gives_no_backup() {
 }
 
 #[test]
-fn snapshots_under_load_and_defragmentation_have_everything_that_was_acknowledged() {
-    let Some(disk) = FaultyDisk::mount(Filesystem::Xfs, 900) else {
+fn snapshots_under_load_and_defrag_include_acknowledged_writes() {
+    let Some(disk) = FaultyDisk::mount(FaultyDiskFormat::Xfs, 900) else {
         return;
     };
     let Some(server) = server_on(None, &disk, 16) else {

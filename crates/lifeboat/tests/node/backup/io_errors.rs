@@ -1,12 +1,12 @@
 //! Tests that an I/O error at any step of a backup run is reported, loses no verified backup and
 //! publishes no corrupt one.
 
-use crate::support::node::fixture::Stage;
+use crate::support::node::fixture::RepositoryFixture;
 use crate::support::node::{assert_all_whole, backup_once, command, names, text, told};
 
 #[test]
 fn a_disk_that_fails_at_any_call_costs_no_backup_and_is_reported() {
-    let Some(stage) = Stage::with_backups(2) else {
+    let Some(stage) = RepositoryFixture::with_backups(2) else {
         return;
     };
     let config = stage.dir.path().join("config");
@@ -63,8 +63,8 @@ fn a_disk_that_fails_at_any_call_costs_no_backup_and_is_reported() {
 }
 
 #[test]
-fn a_member_is_asked_for_its_hash_once_a_day_also_when_the_run_fails_after_it() {
-    let Some(stage) = Stage::with_backups(2) else {
+fn failed_run_does_not_repeat_the_daily_hash_request() {
+    let Some(stage) = RepositoryFixture::with_backups(2) else {
         return;
     };
     let repository = stage.dir.path().join("others");

@@ -11,19 +11,25 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
-use test_support::bolt_file::{Options as FileOptions, with_trailer, write};
-use test_support::etcd_binaries::{Version, require, require_usual};
-use test_support::etcd_server::{Options, Server};
-use test_support::lying_member::{Lie, LyingMember};
+use test_support::bolt_file::{BoltFileOptions as FileOptions, with_trailer, write};
+use test_support::etcd_binaries::{EtcdMinorVersion, require, require_default};
+use test_support::etcd_server::{TestEtcd, TestEtcdOptions};
+use test_support::lying_member::{LyingMember, SnapshotMisbehavior};
 
 #[rstest]
-fn a_backup_is_what_etcds_own_tool_takes_for_whole(
-    #[values(Version(3, 4), Version(3, 5), Version(3, 6), Version(3, 7))] version: Version,
+fn backup_is_accepted_by_etcd_tools(
+    #[values(
+        EtcdMinorVersion(3, 4),
+        EtcdMinorVersion(3, 5),
+        EtcdMinorVersion(3, 6),
+        EtcdMinorVersion(3, 7)
+    )]
+    version: EtcdMinorVersion,
 ) {
     let Some(binaries) = require(version) else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     fill(&server, 3);
     let dir = TempDir::new().unwrap();
     let output = backup_once(&server, dir.path(), &["--output", "json"]);
@@ -56,11 +62,11 @@ fn a_backup_is_what_etcds_own_tool_takes_for_whole(
 }
 
 #[test]
-fn a_member_that_is_frozen_in_mid_run_is_told_and_nothing_is_published() {
-    let Some(binaries) = require_usual() else {
+fn frozen_member_is_reported_and_nothing_is_published() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     fill(&server, 1);
     let dir = TempDir::new().unwrap();
     let repository = dir.path().join("backups");
@@ -82,15 +88,15 @@ fn a_member_that_is_frozen_in_mid_run_is_told_and_nothing_is_published() {
 }
 
 #[test]
-fn a_member_that_freezes_or_dies_in_mid_stream_is_told_and_nothing_is_published() {
-    let Some(binaries) = require_usual() else {
+fn member_failure_mid_stream_is_reported_and_nothing_is_published() {
+    let Some(binaries) = require_default() else {
         return;
     };
     for (signal, is_told) in [
         ("-STOP", "for 30s; the member or its disk may be hung"),
         ("-KILL", "without responding"),
     ] {
-        let server = Server::start(&binaries);
+        let server = TestEtcd::start(&binaries);
         fill(&server, 60);
         let dir = TempDir::new().unwrap();
         let repository = dir.path().join("backups");
@@ -124,8 +130,8 @@ fn a_member_that_freezes_or_dies_in_mid_stream_is_told_and_nothing_is_published(
 }
 
 #[test]
-fn with_the_reserve_a_short_disk_is_told_and_nothing_is_lost() {
-    let Some(binaries) = require_usual() else {
+fn low_disk_space_is_reported_and_no_backup_is_lost() {
+    let Some(binaries) = require_default() else {
         return;
     };
     let dir = TempDir::new().unwrap();
@@ -133,7 +139,7 @@ fn with_the_reserve_a_short_disk_is_told_and_nothing_is_lost() {
         return;
     };
     let mount = &disk.0;
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     fill(&server, 10);
     let repository = mount.join("backups");
     assert!(backup_once(&server, &repository, &[]).status.success());
@@ -180,10 +186,10 @@ fn with_the_reserve_a_short_disk_is_told_and_nothing_is_lost() {
 
 #[test]
 fn without_quorum_the_snapshot_of_the_member_is_kept_and_recorded_as_such() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let mut servers = Server::start_cluster(&binaries, &Options::default(), 3);
+    let mut servers = TestEtcd::start_cluster(&binaries, &TestEtcdOptions::default(), 3);
     fill(&servers[0], 1);
     for other in &mut servers[1..] {
         other.stop();
@@ -204,12 +210,12 @@ fn without_quorum_the_snapshot_of_the_member_is_kept_and_recorded_as_such() {
 
 #[test]
 fn a_learner_is_refused_with_its_reason() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     fill(&server, 1);
-    let learner = Server::start_learner(&server);
+    let learner = TestEtcd::start_learner(&server);
     let dir = TempDir::new().unwrap();
     let output = backup_once(&learner, dir.path(), &[]);
     assert_eq!(output.status.code(), Some(1));
@@ -218,8 +224,8 @@ fn a_learner_is_refused_with_its_reason() {
 }
 
 #[test]
-fn a_stream_that_is_not_whole_is_told_for_what_it_is_and_never_published() {
-    let mut store = test_support::etcd_content::Store::default();
+fn corrupt_stream_is_diagnosed_and_never_published() {
+    let mut store = test_support::etcd_content::MvccModel::default();
     for number in 0..2000u32 {
         store.put(&number.to_be_bytes(), &[7; 100]);
     }
@@ -232,34 +238,43 @@ fn a_stream_that_is_not_whole_is_told_for_what_it_is_and_never_published() {
     let half = database.len() / 2 / 4096 * 4096;
     for (lie, is_told) in [
         (
-            Lie::None(database.clone()),
+            SnapshotMisbehavior::None(database.clone()),
             "closed the snapshot stream after",
         ),
         (
-            Lie::EndsEarly(whole.clone(), half),
+            SnapshotMisbehavior::EndsEarly(whole.clone(), half),
             "closed the snapshot stream after",
         ),
         (
-            Lie::EndsEarly(whole.clone(), half + 32),
+            SnapshotMisbehavior::EndsEarly(whole.clone(), half + 32),
             "corrupted in transit",
         ),
         (
-            Lie::EndsEarly(whole.clone(), 0),
+            SnapshotMisbehavior::EndsEarly(whole.clone(), 0),
             "closed the snapshot stream after 0 bytes",
         ),
-        (Lie::None(wrong_trailer), "corrupted in transit"),
         (
-            Lie::None(with_trailer(database[..half].to_vec())),
+            SnapshotMisbehavior::None(wrong_trailer),
+            "corrupted in transit",
+        ),
+        (
+            SnapshotMisbehavior::None(with_trailer(database[..half].to_vec())),
             "database is corrupt",
         ),
-        (Lie::None(with_trailer(damaged)), "database is corrupt"),
-        (Lie::Fails(whole.clone(), half), "the disk is gone"),
         (
-            Lie::SendsNothingForEver(whole.clone(), half),
+            SnapshotMisbehavior::None(with_trailer(damaged)),
+            "database is corrupt",
+        ),
+        (
+            SnapshotMisbehavior::Fails(whole.clone(), half),
+            "the disk is gone",
+        ),
+        (
+            SnapshotMisbehavior::SendsNothingForEver(whole.clone(), half),
             "The member probably cannot read its own database",
         ),
         (
-            Lie::IsAhead(whole.clone(), 99_999),
+            SnapshotMisbehavior::IsAhead(whole.clone(), 99_999),
             "but the cluster had already reached revision 99999",
         ),
     ] {
@@ -284,10 +299,10 @@ fn a_stream_that_is_not_whole_is_told_for_what_it_is_and_never_published() {
 
 #[test]
 fn a_backup_holds_the_nodes_files_with_owners_modes_and_links() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     let dir = TempDir::new().unwrap();
     let config = dir.path().join("config");
     std::fs::create_dir_all(config.join("pki")).unwrap();
@@ -344,10 +359,10 @@ fn a_backup_holds_the_nodes_files_with_owners_modes_and_links() {
 
 #[test]
 fn reading_a_snapshot_back_keeps_to_its_limit() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     fill(&server, 4);
     let dir = TempDir::new().unwrap();
     let flags = ["--output", "json", "--max-bandwidth", "1"];
@@ -363,14 +378,14 @@ fn reading_a_snapshot_back_keeps_to_its_limit() {
 
 #[test]
 fn a_backup_that_takes_longer_than_a_login_is_compared_with_the_member() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let options = Options {
+    let options = TestEtcdOptions {
         flags: vec!["--auth-token-ttl=1".into()],
-        ..Options::default()
+        ..TestEtcdOptions::default()
     };
-    let server = Server::start_with(&binaries, &options);
+    let server = TestEtcd::start_with(&binaries, &options);
     fill(&server, 4);
     server.etcdctl_ok(&["user", "add", "root:secret"]);
     server.etcdctl(&["role", "add", "root"]);
@@ -386,7 +401,7 @@ fn a_backup_that_takes_longer_than_a_login_is_compared_with_the_member() {
 
 #[test]
 fn a_frozen_member_is_a_failed_run_within_seconds_also_with_tls() {
-    let Some(server) = Server::usual_with_tls() else {
+    let Some(server) = TestEtcd::start_default_with_tls() else {
         return;
     };
     let pki = server.pki.clone().unwrap();
@@ -415,11 +430,11 @@ fn a_frozen_member_is_a_failed_run_within_seconds_also_with_tls() {
 }
 
 #[test]
-fn a_directory_that_is_a_link_is_archived_with_what_it_leads_to_and_other_links_are_said_to_lack() {
-    let Some(binaries) = require_usual() else {
+fn symlinked_config_dir_is_archived_and_outside_links_are_reported() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     let dir = TempDir::new().unwrap();
     let repository = dir.path().join("backups");
     let (real, config) = (dir.path().join("disk2"), dir.path().join("config"));
@@ -460,10 +475,10 @@ fn a_directory_that_is_a_link_is_archived_with_what_it_leads_to_and_other_links_
 
 #[test]
 fn a_backup_that_is_asked_to_stop_ends_by_itself_and_leaves_nothing() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     fill(&server, 60);
     let dir = TempDir::new().unwrap();
     let repository = dir.path().join("backups");

@@ -7,14 +7,14 @@ use crate::support::node::{
     wait_until,
 };
 use repository::directory::Repository;
-use repository::directory::disk_use::DiskUse;
+use repository::directory::disk_use::DiskUsage;
 use rstest::rstest;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use test_support::etcd_binaries::require_usual;
-use test_support::etcd_server::{Options, Prepared, Server};
-use test_support::faulty_disk::{FaultyDisk, Filesystem};
+use test_support::etcd_binaries::require_default;
+use test_support::etcd_server::{PreparedMember, TestEtcd, TestEtcdOptions};
+use test_support::faulty_disk::{FaultyDisk, FaultyDiskFormat};
 
 const MIB: u64 = 1 << 20;
 
@@ -23,7 +23,7 @@ const MIB: u64 = 1 << 20;
 fn used_bytes(repository: &Path) -> u64 {
     let repository = Repository::open(repository).unwrap();
     let entries = repository.entries().unwrap();
-    DiskUse::of(&repository, &entries, &|| ()).used_bytes()
+    DiskUsage::measure(&repository, &entries, &|| ()).used_bytes()
 }
 
 /// All files of the backups, with their content.
@@ -39,12 +39,12 @@ fn files(repository: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 #[rstest]
-#[case(Filesystem::Xfs, "file")]
-#[case(Filesystem::Xfs, "stream")]
-#[case(Filesystem::Btrfs, "file")]
-#[case(Filesystem::Btrfs, "stream")]
+#[case(FaultyDiskFormat::Xfs, "file")]
+#[case(FaultyDiskFormat::Xfs, "stream")]
+#[case(FaultyDiskFormat::Btrfs, "file")]
+#[case(FaultyDiskFormat::Btrfs, "stream")]
 fn backups_share_the_pages_that_did_not_change(
-    #[case] filesystem: Filesystem,
+    #[case] filesystem: FaultyDiskFormat,
     #[case] source: &str,
 ) {
     let Some(disk) = FaultyDisk::mount(filesystem, 900) else {
@@ -97,14 +97,14 @@ fn backups_share_the_pages_that_did_not_change(
 
 #[test]
 fn a_backup_takes_the_space_of_what_changed_and_no_more_for_a_while() {
-    let Some(disk) = FaultyDisk::mount(Filesystem::Xfs, 700) else {
+    let Some(disk) = FaultyDisk::mount(FaultyDiskFormat::Xfs, 700) else {
         return;
     };
     // Nothing else writes to this disk.
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     fill_with_noise(&server, 32);
     let repository = disk.path().join("backups");
     backup(&server, &repository, "stream");
@@ -128,7 +128,7 @@ fn a_backup_takes_the_space_of_what_changed_and_no_more_for_a_while() {
 #[test]
 fn a_limit_of_the_size_and_the_list_count_shared_space_once() {
     const DB_MIB: u64 = 110;
-    let Some(disk) = FaultyDisk::mount(Filesystem::Xfs, 1600) else {
+    let Some(disk) = FaultyDisk::mount(FaultyDiskFormat::Xfs, 1600) else {
         return;
     };
     let Some(server) = server_on(None, &disk, DB_MIB as usize) else {
@@ -160,8 +160,8 @@ fn a_limit_of_the_size_and_the_list_count_shared_space_once() {
 }
 
 #[test]
-fn a_backup_in_too_many_pieces_is_not_cloned_and_the_run_says_so() {
-    let Some(disk) = FaultyDisk::mount(Filesystem::Xfs, 700) else {
+fn fragmented_backup_is_not_cloned() {
+    let Some(disk) = FaultyDisk::mount(FaultyDiskFormat::Xfs, 700) else {
         return;
     };
     let Some(server) = server_on(None, &disk, 24) else {
@@ -188,14 +188,14 @@ fn a_backup_in_too_many_pieces_is_not_cloned_and_the_run_says_so() {
 }
 
 #[test]
-fn a_disk_with_room_for_one_database_takes_more_backups_of_it() {
-    let Some(disk) = FaultyDisk::mount(Filesystem::Xfs, 400) else {
+fn disk_with_space_for_one_database_holds_several_backups() {
+    let Some(disk) = FaultyDisk::mount(FaultyDiskFormat::Xfs, 400) else {
         return;
     };
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     fill_with_noise(&server, 100);
     let repository = disk.path().join("backups");
     backup(&server, &repository, "stream");
@@ -209,8 +209,8 @@ fn a_disk_with_room_for_one_database_takes_more_backups_of_it() {
 }
 
 #[test]
-fn a_newest_backup_that_cannot_be_read_is_reported_and_the_one_before_is_built_upon() {
-    let Some(disk) = FaultyDisk::mount(Filesystem::Xfs, 500) else {
+fn unreadable_newest_backup_is_reported_and_previous_one_is_cloned() {
+    let Some(disk) = FaultyDisk::mount(FaultyDiskFormat::Xfs, 500) else {
         return;
     };
     let Some(server) = server_on(None, &disk, 24) else {
@@ -236,8 +236,8 @@ fn a_newest_backup_that_cannot_be_read_is_reported_and_the_one_before_is_built_u
 }
 
 #[test]
-fn the_first_backup_after_a_restore_shares_nothing_with_the_database_that_was_restored() {
-    let Some(disk) = FaultyDisk::mount(Filesystem::Xfs, 700) else {
+fn first_backup_after_restore_shares_no_pages_with_its_source() {
+    let Some(disk) = FaultyDisk::mount(FaultyDiskFormat::Xfs, 700) else {
         return;
     };
     let Some(server) = server_on(None, &disk, 8) else {
@@ -246,12 +246,12 @@ fn the_first_backup_after_a_restore_shares_nothing_with_the_database_that_was_re
     let repository = disk.path().join("backups");
     backup(&server, &repository, "file");
     let restored_from = snapshot(&repository, &names(&repository, "backup")[0]);
-    let options = Options {
+    let options = TestEtcdOptions {
         disk: Some(disk.path().into()),
         data_dir: Some("restored"),
-        ..Options::default()
+        ..TestEtcdOptions::default()
     };
-    let member = Prepared::with(&server.binaries, &options);
+    let member = PreparedMember::with(&server.binaries, &options);
     let data_dir = member.data_dir();
     let own = member.flags();
     let mut restore = vec![
@@ -264,7 +264,7 @@ fn the_first_backup_after_a_restore_shares_nothing_with_the_database_that_was_re
     let output = lifeboat(&restore);
     assert!(output.status.success(), "{}", told(&output));
     assert!(shares(&restored_from), "a restore clones the backup");
-    let restored = Prepared::start(vec![member]).remove(0);
+    let restored = PreparedMember::start(vec![member]).remove(0);
     for _ in 0..2 {
         backup(&restored, &repository, "file");
     }
@@ -282,15 +282,15 @@ fn the_first_backup_after_a_restore_shares_nothing_with_the_database_that_was_re
 }
 
 #[test]
-fn a_backup_that_the_disk_has_damaged_is_not_built_upon() {
-    let Some(disk) = FaultyDisk::mount(Filesystem::Xfs, 700) else {
+fn corrupt_pages_are_not_shared() {
+    let Some(disk) = FaultyDisk::mount(FaultyDiskFormat::Xfs, 700) else {
         return;
     };
     // etcd's database contains the same blocks, so keep it on another disk.
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     node::fill_with_packed_noise(&server, 8);
     let repository = disk.path().join("backups");
     for _ in 0..2 {
@@ -325,8 +325,8 @@ fn a_backup_that_the_disk_has_damaged_is_not_built_upon() {
 }
 
 #[test]
-fn a_run_that_is_killed_or_fails_at_any_step_leaves_the_backups_that_it_shares_pages_with() {
-    let Some(disk) = FaultyDisk::mount(Filesystem::Xfs, 700) else {
+fn killed_or_failed_run_leaves_shared_backups_unchanged() {
+    let Some(disk) = FaultyDisk::mount(FaultyDiskFormat::Xfs, 700) else {
         return;
     };
     let Some(server) = server_on(None, &disk, 6) else {

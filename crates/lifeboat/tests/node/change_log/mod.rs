@@ -5,44 +5,44 @@ mod watch;
 
 use crate::support::node::clock::Clock;
 use crate::support::node::{
-    Agent, SmallDisk, fill_with_noise, lifeboat, names, text, told, wait_until,
+    BackupServerProcess, SmallDisk, fill_with_noise, lifeboat, names, text, told, wait_until,
 };
-use repository::change_log::{ChangeLog, Reach};
+use repository::change_log::{ChangeLog, ChangeLogCoverage};
 use repository::directory::Repository;
 use std::path::{Path, PathBuf};
 use tempfile::TempDir;
-use test_support::etcd_binaries::require_usual;
-use test_support::etcd_server::Server;
+use test_support::etcd_binaries::require_default;
+use test_support::etcd_server::TestEtcd;
 use test_support::hanging_dir::HangingDir;
 
 /// The warning of a command that could not get the latest changes.
 const MAY_BE_MISSING: &str =
     "may be missing because the change log could not be brought up to date";
 
-fn reach(repository: &Path) -> Option<Reach> {
+fn reach(repository: &Path) -> Option<ChangeLogCoverage> {
     let repository = Repository::open(repository).ok()?;
-    ChangeLog::of(&repository).reach().ok()?
+    ChangeLog::for_repository(&repository).coverage().ok()?
 }
 
 /// Returns the last revision in the change log.
 fn logged(repository: &Path) -> Option<i64> {
-    let log = ChangeLog::of(&Repository::open(repository).ok()?);
-    Some(log.stored().unwrap().last()?.name.to.main())
+    let log = ChangeLog::for_repository(&Repository::open(repository).ok()?);
+    Some(log.list_segments().unwrap().last()?.name.to.main())
 }
 
 #[test]
 fn a_server_keeps_every_change_also_between_its_backups() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     fill_with_noise(&server, 12);
     let dir = TempDir::new().unwrap();
     let repository = dir.path().join("backups");
     let data_dir = server.data_dir();
     // The next backup is due in a year.
     let flags = ["--schedule", "@every 8760h", "--data-dir", text(&data_dir)];
-    let mut agent = Agent::start_as(
+    let mut agent = BackupServerProcess::start_as(
         |command| {
             command.env("LIFEBOAT_TEST_READ_CHANGES_EVERY_S", "1");
         },
@@ -75,14 +75,14 @@ fn a_server_keeps_every_change_also_between_its_backups() {
 }
 
 #[test]
-fn an_object_that_was_deleted_a_moment_ago_is_known_at_once() {
-    let Some(binaries) = require_usual() else {
+fn recent_deletion_is_visible_immediately() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     let dir = TempDir::new().unwrap();
     let repository = dir.path().join("backups");
-    let map = |server: &Server, value: &str| {
+    let map = |server: &TestEtcd, value: &str| {
         let metadata = r#"{"name":"web","namespace":"shop"}"#;
         let map = format!(
             r#"{{"kind":"ConfigMap","apiVersion":"v1","metadata":{metadata},"data":{{"v":"{value}"}}}}"#
@@ -94,7 +94,7 @@ fn an_object_that_was_deleted_a_moment_ago_is_known_at_once() {
     // The next backup is due in a year, and the next change log update in minutes.
     let data_dir = server.data_dir();
     let flags = ["--schedule", "@every 8760h", "--data-dir", text(&data_dir)];
-    let mut agent = Agent::start(&server, &repository, &flags);
+    let mut agent = BackupServerProcess::start(&server, &repository, &flags);
     wait_until("the changes of the first backup", || logged(&repository));
     let ask = |args: &[&str]| {
         let place = ["-n", "shop", "--backup-path", text(&repository)];
@@ -122,10 +122,10 @@ fn an_object_that_was_deleted_a_moment_ago_is_known_at_once() {
 
 #[test]
 fn a_log_that_cannot_be_written_is_reported_and_backups_go_on() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     let dir = TempDir::new().unwrap();
     let Some(disk) = SmallDisk::mount(dir.path(), 100) else {
         return;
@@ -134,7 +134,7 @@ fn a_log_that_cannot_be_written_is_reported_and_backups_go_on() {
     std::fs::create_dir(&repository).unwrap();
     // A file is where the directory of the log should be.
     std::fs::write(repository.join(".changes"), "mine").unwrap();
-    let mut agent = Agent::start_logging_in(
+    let mut agent = BackupServerProcess::start_logging_in(
         &server,
         &repository,
         dir.path(),
@@ -159,10 +159,10 @@ fn a_log_that_cannot_be_written_is_reported_and_backups_go_on() {
 const ONE_BACKUP: [&str; 2] = ["--schedule", "@every 8760h"];
 
 /// Starts a server that takes one backup and then updates the change log every second.
-fn start(server: &Server, repository: &Path) -> Agent {
+fn start(server: &TestEtcd, repository: &Path) -> BackupServerProcess {
     let data_dir = server.data_dir();
     let flags = [&ONE_BACKUP[..], &["--data-dir", text(&data_dir)]].concat();
-    Agent::start_as(
+    BackupServerProcess::start_as(
         |command| {
             command.env("LIFEBOAT_TEST_READ_CHANGES_EVERY_S", "1");
         },
@@ -173,7 +173,7 @@ fn start(server: &Server, repository: &Path) -> Agent {
     )
 }
 
-fn wait_for_change(server: &Server, repository: &Path) {
+fn wait_for_change(server: &TestEtcd, repository: &Path) {
     let revision = server.client().put(b"key", b"value");
     wait_until("the newest change in the log", || {
         (logged(repository)? >= revision).then_some(())
@@ -181,17 +181,17 @@ fn wait_for_change(server: &Server, repository: &Path) {
 }
 
 fn newest_segment(repository: &Path) -> PathBuf {
-    let log = ChangeLog::of(&Repository::open(repository).unwrap());
-    let newest = log.stored().unwrap().pop().unwrap().name;
+    let log = ChangeLog::for_repository(&Repository::open(repository).unwrap());
+    let newest = log.list_segments().unwrap().pop().unwrap().name;
     repository.join(".changes").join(newest.to_string())
 }
 
 #[test]
-fn damage_that_is_found_between_two_backups_is_reported_and_the_log_goes_on_at_once() {
-    let Some(binaries) = require_usual() else {
+fn corrupt_segment_is_reported_and_logging_continues() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     let dir = TempDir::new().unwrap();
     let repository = dir.path().join("backups");
     server.client().put(b"key", b"value");
@@ -211,10 +211,10 @@ fn damage_that_is_found_between_two_backups_is_reported_and_the_log_goes_on_at_o
 
 #[test]
 fn a_log_that_could_not_be_written_goes_on_as_soon_as_it_can() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     let dir = TempDir::new().unwrap();
     let repository = dir.path().join("backups");
     std::fs::create_dir(&repository).unwrap();
@@ -229,10 +229,10 @@ fn a_log_that_could_not_be_written_goes_on_as_soon_as_it_can() {
 
 #[test]
 fn what_has_changed_while_no_server_ran_is_read_as_soon_as_one_starts() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     let dir = TempDir::new().unwrap();
     let Some(mut clock) = Clock::new(dir.path()) else {
         return;
@@ -256,11 +256,11 @@ fn what_has_changed_while_no_server_ran_is_read_as_soon_as_one_starts() {
 }
 
 #[test]
-fn a_change_log_whose_disk_hangs_holds_up_neither_health_checks_nor_the_way_out() {
-    let Some(binaries) = require_usual() else {
+fn hung_change_log_disk_does_not_block_health_checks_or_shutdown() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     let dir = TempDir::new().unwrap();
     let repository = dir.path().join("backups");
     let changes = repository.join(".changes");

@@ -1,8 +1,8 @@
 //! Tests that commands do not report state as certain for periods that the change log missed.
 
 use crate::change_log::ONE_BACKUP;
-use crate::change_log::watch::{CONFIG_MAP, Following, put_config_map};
-use crate::support::node::{Agent, lifeboat, text, told, wait_until};
+use crate::change_log::watch::{CONFIG_MAP, WatchFixture, put_config_map};
+use crate::support::node::{BackupServerProcess, lifeboat, text, told, wait_until};
 use jiff::Timestamp;
 use std::process::{Command, Output};
 
@@ -15,16 +15,16 @@ fn quiet_second() -> String {
     Timestamp::from_second(second).unwrap().to_string()
 }
 
-fn run(following: &Following, args: &[&str]) -> Output {
+fn run(following: &WatchFixture, args: &[&str]) -> Output {
     lifeboat(&[args, &["--backup-path", text(&following.repository)]].concat())
 }
 
-fn get(following: &Following, more: &[&str]) -> String {
+fn get(following: &WatchFixture, more: &[&str]) -> String {
     let get = ["get", "configmap/web", "-n", "shop", "-o", "yaml"];
     told(&run(following, &[&get, more].concat()))
 }
 
-fn restore(following: &Following, point: [&str; 2]) -> Output {
+fn restore(following: &WatchFixture, point: [&str; 2]) -> Output {
     let dir = tempfile::TempDir::new().unwrap();
     let data_dir = dir.path().join("restored");
     let restore = ["restore", "latest", "--data-dir", text(&data_dir)];
@@ -32,8 +32,8 @@ fn restore(following: &Following, point: [&str; 2]) -> Output {
 }
 
 #[test]
-fn restore_reaches_changes_that_are_still_in_memory_and_an_idle_period_after_them() {
-    let Some(following) = Following::start(|_| {}) else {
+fn restore_reaches_unflushed_changes_and_idle_periods() {
+    let Some(following) = WatchFixture::start(|_| {}) else {
         return;
     };
     let revision = put_config_map(&following.server, "second").to_string();
@@ -50,7 +50,7 @@ fn restore_reaches_changes_that_are_still_in_memory_and_an_idle_period_after_the
 
 #[test]
 fn get_warns_about_a_deletion_that_may_be_in_a_gap() {
-    let Some(mut following) = Following::start(|_| {}) else {
+    let Some(mut following) = WatchFixture::start(|_| {}) else {
         return;
     };
     let client = following.server.client();
@@ -59,7 +59,8 @@ fn get_warns_about_a_deletion_that_may_be_in_a_gap() {
     client.delete(CONFIG_MAP.as_bytes(), b"");
     let in_gap = quiet_second();
     client.compact(client.put(b"other", b"in the gap"));
-    following.agent = Agent::start(&following.server, &following.repository, &ONE_BACKUP);
+    following.agent =
+        BackupServerProcess::start(&following.server, &following.repository, &ONE_BACKUP);
     // Without a further change, the log cannot record the gap. That is not an idle period.
     wait_until("the catch-up", || {
         let newest = get(&following, &[]);
@@ -82,8 +83,8 @@ fn get_warns_about_a_deletion_that_may_be_in_a_gap() {
 }
 
 #[test]
-fn a_discarded_history_is_not_restored_for_a_time_after_etcd_was_set_back() {
-    let Some(mut following) = Following::start(|_| {}) else {
+fn discarded_history_is_not_restored_for_a_time_after_a_rollback() {
+    let Some(mut following) = WatchFixture::start(|_| {}) else {
         return;
     };
     let binaries = following.server.binaries.clone();
@@ -98,17 +99,18 @@ fn a_discarded_history_is_not_restored_for_a_time_after_etcd_was_set_back() {
         .arg(&saved)
         .status();
     assert!(copied.unwrap().success());
-    following.server.start_again(&binaries);
+    following.server.restart(&binaries);
     put_config_map(&following.server, "discarded");
     following.wait_until_current();
     assert_eq!(following.agent.terminate(), Some(0));
     following.server.stop();
     std::fs::remove_dir_all(&data_dir).unwrap();
     std::fs::rename(&saved, &data_dir).unwrap();
-    following.server.start_again(&binaries);
+    following.server.restart(&binaries);
     put_config_map(&following.server, "current");
     let time = quiet_second();
-    following.agent = Agent::start(&following.server, &following.repository, &ONE_BACKUP);
+    following.agent =
+        BackupServerProcess::start(&following.server, &following.repository, &ONE_BACKUP);
     following.wait_until_current();
     let output = restore(&following, ["--to", &time]);
     assert!(!output.status.success(), "{}", told(&output));

@@ -2,7 +2,7 @@
 
 use crate::change_log::{MAY_BE_MISSING, ONE_BACKUP, logged, reach};
 use crate::support::node::{
-    Agent, fill_with_noise, http_get, lifeboat, names, text, told, wait_until,
+    BackupServerProcess, fill_with_noise, http_get, lifeboat, names, text, told, wait_until,
 };
 use repository::change_log::ChangeLog;
 use repository::directory::Repository;
@@ -10,31 +10,31 @@ use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use tempfile::TempDir;
-use test_support::etcd_binaries::require_usual;
-use test_support::etcd_client::Change;
-use test_support::etcd_server::{Options, Server};
+use test_support::etcd_binaries::require_default;
+use test_support::etcd_client::TxnOperation;
+use test_support::etcd_server::{TestEtcd, TestEtcdOptions};
 
 const CATCHING_UP: &str = "the change log is catching up from a snapshot";
 pub(crate) const CONFIG_MAP: &str = "/registry/configmaps/shop/web";
 
 /// A backup server that cannot see etcd's data directory, with a watch that is up to date.
-pub(crate) struct Following {
-    pub(crate) agent: Agent,
-    pub(crate) server: Server,
+pub(crate) struct WatchFixture {
+    pub(crate) agent: BackupServerProcess,
+    pub(crate) server: TestEtcd,
     pub(crate) repository: PathBuf,
     _dir: TempDir,
 }
 
-impl Following {
-    pub(crate) fn start(prepare: impl FnOnce(&Server)) -> Option<Self> {
-        let server = Server::start(&require_usual()?);
+impl WatchFixture {
+    pub(crate) fn start(prepare: impl FnOnce(&TestEtcd)) -> Option<Self> {
+        let server = TestEtcd::start(&require_default()?);
         put_config_map(&server, "first");
         prepare(&server);
         let dir = TempDir::new().unwrap();
         let repository = dir.path().join("backups");
-        let agent = Agent::start(&server, &repository, &ONE_BACKUP);
+        let agent = BackupServerProcess::start(&server, &repository, &ONE_BACKUP);
         wait_until("the changes of the first backup", || logged(&repository));
-        let following = Following {
+        let following = WatchFixture {
             agent,
             server,
             repository,
@@ -86,7 +86,7 @@ impl Following {
     }
 }
 
-pub(crate) fn put_config_map(server: &Server, value: &str) -> i64 {
+pub(crate) fn put_config_map(server: &TestEtcd, value: &str) -> i64 {
     let object = serde_json::json!({
         "kind": "ConfigMap",
         "apiVersion": "v1",
@@ -103,8 +103,8 @@ fn log_command(repository: &Path) -> Vec<&str> {
 }
 
 #[test]
-fn commands_get_the_newest_changes_with_their_times_and_without_a_snapshot() {
-    let Some(following) = Following::start(|server| fill_with_noise(server, 6)) else {
+fn commands_see_latest_changes_without_a_snapshot() {
+    let Some(following) = WatchFixture::start(|server| fill_with_noise(server, 6)) else {
         return;
     };
     let snapshots = following.snapshots();
@@ -137,10 +137,10 @@ fn commands_get_the_newest_changes_with_their_times_and_without_a_snapshot() {
 
 /// Deletes a prefix of `keys` keys in one request, and checks that every deleted value is logged.
 fn delete_prefix(keys: usize, key_bytes: usize) {
-    let Some(following) = Following::start(|server| {
+    let Some(following) = WatchFixture::start(|server| {
         let put = |number| {
             let key = format!("/registry/events/{number:0key_bytes$}");
-            Change::Put(key.into(), vec![7; 100], 0)
+            TxnOperation::Put(key.into(), vec![7; 100], 0)
         };
         let chunk = |first| (first..keys.min(first + 125)).map(put);
         let client = server.client();
@@ -161,12 +161,12 @@ fn delete_prefix(keys: usize, key_bytes: usize) {
     following.agent.wait_for("many keys were deleted at once");
     put_config_map(&following.server, "after the deletion");
     following.wait_until_current();
-    let log = ChangeLog::of(&Repository::open(&following.repository).unwrap());
+    let log = ChangeLog::for_repository(&Repository::open(&following.repository).unwrap());
     let (history, problems) = log.history(None).unwrap();
     assert!(problems.is_empty(), "{problems:?}");
     let (mut values, mut deletions) = (0, 0);
     let prefix = b"/registry/events/";
-    let counted = history.versions(prefix, deleted_at - 1, deleted_at, &mut |version| {
+    let counted = history.for_each_version(prefix, deleted_at - 1, deleted_at, &mut |version| {
         match version.record.value() {
             Some(_) => values += 1,
             None => deletions += 1,
@@ -192,12 +192,18 @@ fn the_deletion_of_a_prefix_with_600_000_keys_leaves_no_gap() {
 
 #[test]
 fn a_server_that_was_paused_does_not_make_etcd_replay_a_large_backlog() {
-    let Some(following) = Following::start(|_| {}) else {
+    let Some(following) = WatchFixture::start(|_| {}) else {
         return;
     };
     following.agent.signal("-STOP");
     let paused_at = std::time::Instant::now();
-    let put = |number: usize| vec![Change::Put(format!("/k/{number}").into(), vec![7; 2000], 0)];
+    let put = |number: usize| {
+        vec![TxnOperation::Put(
+            format!("/k/{number}").into(),
+            vec![7; 2000],
+            0,
+        )]
+    };
     following.server.client().transact_many((0..3000).map(put));
     wait_until("etcd to consider the watcher slow", || {
         let is_slow = following.metric(&["etcd_debugging_mvcc_slow_watcher_total"]) > 0.0;
@@ -211,12 +217,12 @@ fn a_server_that_was_paused_does_not_make_etcd_replay_a_large_backlog() {
 
 #[test]
 fn the_last_changes_are_written_when_etcd_or_the_server_stops() {
-    let Some(mut following) = Following::start(|_| {}) else {
+    let Some(mut following) = WatchFixture::start(|_| {}) else {
         return;
     };
     let repository = following.repository.clone();
     // Looking up the previous record is the last thing that the server needs from etcd for a change.
-    let change = |following: &Following, value| {
+    let change = |following: &WatchFixture, value| {
         let lookups = || following.metric(&["grpc_server_handled_total", "\"Range\""]);
         let polls = || following.metric(&["grpc_server_handled_total", "\"Status\""]);
         let before = lookups();
@@ -233,7 +239,7 @@ fn the_last_changes_are_written_when_etcd_or_the_server_stops() {
     });
     following.agent.wait_for("cannot update the change log");
     let binaries = following.server.binaries.clone();
-    following.server.start_again(&binaries);
+    following.server.restart(&binaries);
     following.wait_until_current();
     let revision = change(&following, "before the server stops");
     assert_eq!(following.snapshots(), 0.0);
@@ -243,17 +249,17 @@ fn the_last_changes_are_written_when_etcd_or_the_server_stops() {
 
 #[test]
 fn a_member_without_a_quorum_is_not_reported_as_up_to_date() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let mut members = Server::start_cluster(&binaries, &Options::default(), 2);
+    let mut members = TestEtcd::start_cluster(&binaries, &TestEtcdOptions::default(), 2);
     put_config_map(&members[0], "first");
     let dir = TempDir::new().unwrap();
     let repository = dir.path().join("backups");
     let flush_often = |command: &mut Command| {
         command.env("LIFEBOAT_TEST_READ_CHANGES_EVERY_S", "1");
     };
-    let agent = Agent::start_as(
+    let agent = BackupServerProcess::start_as(
         flush_often,
         &members[0],
         &repository,
@@ -269,6 +275,6 @@ fn a_member_without_a_quorum_is_not_reported_as_up_to_date() {
     agent.wait_for("cannot update the change log: the member cannot reach a quorum");
     let output = told(&lifeboat(&log_command(&repository)));
     assert!(output.contains("cannot reach a quorum"), "{output}");
-    members[1].start_again(&binaries);
+    members[1].restart(&binaries);
     wait_until("the quorum", is_known);
 }

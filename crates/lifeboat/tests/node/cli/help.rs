@@ -5,10 +5,10 @@ use crate::support::node::{backup_once, examples, names};
 use std::path::Path;
 use std::process::{Command, Output};
 use tempfile::TempDir;
-use test_support::bolt_file::{Options, with_trailer, write};
-use test_support::etcd_binaries::require_usual;
-use test_support::etcd_content::Store;
-use test_support::etcd_server::Server;
+use test_support::bolt_file::{BoltFileOptions, with_trailer, write};
+use test_support::etcd_binaries::require_default;
+use test_support::etcd_content::MvccModel;
+use test_support::etcd_server::TestEtcd;
 
 fn lifeboat(args: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_etcd-lifeboat"))
@@ -46,7 +46,7 @@ fn run_example(line: &str, dir: &Path) {
 
 #[test]
 fn the_examples_of_verify_run_as_they_are_printed() {
-    let Some(server) = Server::usual_with_tls() else {
+    let Some(server) = TestEtcd::start_default_with_tls() else {
         return;
     };
     server.etcdctl_ok(&["put", "key", "value"]);
@@ -78,12 +78,12 @@ fn the_examples_of_verify_run_as_they_are_printed() {
 
 #[test]
 fn the_examples_of_the_commands_for_backups_run_as_they_are_printed() {
-    let Some(server) = Server::usual_with_tls() else {
+    let Some(server) = TestEtcd::start_default_with_tls() else {
         return;
     };
     let dir = server.dir();
     let root = dir.join("node");
-    test_support::node_trees::Kind::Kubeadm.lay_out(
+    test_support::node_trees::NodeTreeKind::Kubeadm.lay_out(
         &root,
         &server.endpoint,
         server.pki.as_ref().unwrap(),
@@ -125,10 +125,10 @@ fn the_examples_of_the_commands_for_backups_run_as_they_are_printed() {
 
 #[test]
 fn the_examples_of_restore_and_diff_run_as_they_are_printed() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     let dir = TempDir::new().unwrap();
     server.client().put(b"key", b"value");
     let repository = dir.path().join("backups");
@@ -204,7 +204,7 @@ fn a_wrong_command_line_ends_with_2_and_says_what_to_write() {
 }
 
 #[test]
-fn the_version_begins_as_scripts_know_it_and_names_what_the_program_was_built_for() {
+fn version_has_stable_prefix_and_names_the_build_target() {
     let version = env!("CARGO_PKG_VERSION");
     let print = |flag| String::from_utf8(lifeboat(&[flag]).stdout).unwrap();
     assert_eq!(print("-V"), format!("etcd-lifeboat {version}\n"));
@@ -219,7 +219,7 @@ fn the_version_begins_as_scripts_know_it_and_names_what_the_program_was_built_fo
 }
 
 #[test]
-fn each_flag_of_the_other_ways_is_refused_with_what_to_write_when_it_is_wrong() {
+fn invalid_deployment_flags_are_rejected_with_advice() {
     let dir = TempDir::new().unwrap();
     let manifest = dir.path().join("etcd.yaml");
     let path = manifest.to_str().unwrap();
@@ -328,10 +328,10 @@ fn the_examples_of_the_sidecar_run_as_they_are_printed() {
 
 #[test]
 fn the_examples_of_the_volume_server_run_as_they_are_printed() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     let dir = TempDir::new().unwrap();
     let repository = dir.path().join("backups");
     assert!(backup_once(&server, &repository, &[]).status.success());
@@ -354,7 +354,10 @@ fn the_examples_of_the_volume_server_run_as_they_are_printed() {
 fn a_reader_that_goes_away_is_no_crash() {
     let dir = TempDir::new().unwrap();
     let file = dir.path().join("snapshot.db");
-    let database = write(&Store::default().database(), &Options::default());
+    let database = write(
+        &MvccModel::default().database(),
+        &BoltFileOptions::default(),
+    );
     std::fs::write(&file, with_trailer(database)).unwrap();
     let line = format!(
         "{} verify {} 2>{} | true",

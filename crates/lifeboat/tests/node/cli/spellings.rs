@@ -7,8 +7,8 @@ use std::path::Path;
 use std::process::Output;
 use std::time::Duration;
 use tempfile::TempDir;
-use test_support::etcd_binaries::require_usual;
-use test_support::etcd_server::Server;
+use test_support::etcd_binaries::require_default;
+use test_support::etcd_server::TestEtcd;
 
 #[test]
 fn the_version_command_prints_the_same_as_the_version_flag() {
@@ -47,11 +47,11 @@ fn assert_same_output(dir: &Path, template: &str, spellings: [&str; 2], expected
 }
 
 #[test]
-fn backup_and_cluster_backup_take_the_same_backup_but_cluster_backup_requires_a_directory() {
-    let Some(binaries) = require_usual() else {
+fn cluster_backup_matches_backup_but_requires_a_directory() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     server.client().put(b"key", b"value");
     let dir = TempDir::new().unwrap();
     let flags = format!("--endpoints {} --min-free 1 -o json", server.endpoint);
@@ -83,11 +83,11 @@ fn backup_and_cluster_backup_take_the_same_backup_but_cluster_backup_requires_a_
 }
 
 #[test]
-fn released_spellings_of_commands_and_flags_give_the_same_output_as_the_current_ones() {
-    let Some(binaries) = require_usual() else {
+fn released_spellings_give_the_same_output() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     let temporary = TempDir::new().unwrap();
     let dir = temporary.path();
     let repository = dir.join("backups");
@@ -135,11 +135,11 @@ fn released_spellings_of_commands_and_flags_give_the_same_output_as_the_current_
 }
 
 #[test]
-fn the_released_key_flag_of_offsite_commands_gives_the_same_result_as_offsite_key() {
-    let Some(binaries) = require_usual() else {
+fn released_key_flag_is_an_alias_of_offsite_key() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     server.client().put(b"key", b"value");
     let temporary = TempDir::new().unwrap();
     let dir = temporary.path();
@@ -169,7 +169,7 @@ fn the_released_key_flag_of_offsite_commands_gives_the_same_result_as_offsite_ke
 /// `support-bundle` needs a cluster and `cluster-restore` a control-plane node, so this test stops
 /// both before they use one.
 #[test]
-fn released_spellings_of_support_bundle_and_cluster_restore_are_aliases_of_the_current_ones() {
+fn support_bundle_and_cluster_restore_accept_released_spellings() {
     let dir = TempDir::new().unwrap();
     for (arguments, code) in [("--help", 0), ("--kubeconfig missing", 1)] {
         let [current, released] = ["support-bundle", "gather"]
@@ -196,10 +196,10 @@ fn released_spellings_of_support_bundle_and_cluster_restore_are_aliases_of_the_c
 
 #[test]
 fn verify_colors_its_verdict_in_a_pipe_only_if_forced_and_never_in_json() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     server.client().put(b"key", b"value");
     let intact = server.snapshot("intact.db", &[]);
     let corrupt = intact.with_file_name("corrupt.db");

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 use tempfile::TempDir;
-use test_support::etcd_binaries::require_usual;
+use test_support::etcd_binaries::require_default;
 use test_support::private_network::PrivateNetwork;
 use test_support::requirement::skip;
 
@@ -13,7 +13,7 @@ const STOP_JOBS_ON_EXIT: &str = "trap 'kill -KILL $(jobs -p) 2> /dev/null || tru
 
 #[test]
 fn the_tutorial_restores_the_key_and_cleans_up() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
     // The tutorial uses fixed ports.

@@ -7,10 +7,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use tempfile::TempDir;
 use test_support::bolt_file::{self, write};
-use test_support::etcd_binaries::{Version, require, require_usual};
-use test_support::etcd_client::{Change, Client, Compared, Comparison, Transaction};
-use test_support::etcd_content::Store;
-use test_support::etcd_server::{Options, Server};
+use test_support::etcd_binaries::{EtcdMinorVersion, require, require_default};
+use test_support::etcd_client::{
+    BlockingEtcdClient, CompareTarget, Comparison, Transaction, TxnOperation,
+};
+use test_support::etcd_content::MvccModel;
+use test_support::etcd_server::{TestEtcd, TestEtcdOptions};
 
 fn diff(from: &Path, to: &Path) -> Value {
     let output = lifeboat(&["diff", "--output", "json", text(from), text(to)]);
@@ -35,7 +37,7 @@ fn changes(json: &Value) -> Vec<String> {
 }
 
 /// A copy of the data directory of a server.
-fn copied(server: &Server, dir: &TempDir) -> PathBuf {
+fn copied(server: &TestEtcd, dir: &TempDir) -> PathBuf {
     let data_dir = server.db().ancestors().nth(3).unwrap().to_path_buf();
     let copy = dir.path().join("etcd");
     let copying = Command::new("cp")
@@ -49,30 +51,34 @@ fn copied(server: &Server, dir: &TempDir) -> PathBuf {
 /// A database without keys.
 fn empty_database(dir: &TempDir) -> PathBuf {
     let empty = dir.path().join("empty.db");
-    let database = Store::default().database();
-    std::fs::write(&empty, write(&database, &bolt_file::Options::default())).unwrap();
+    let database = MvccModel::default().database();
+    std::fs::write(
+        &empty,
+        write(&database, &bolt_file::BoltFileOptions::default()),
+    )
+    .unwrap();
     empty
 }
 
 /// Starts a server that commits its database only on shutdown, so changes exist only in the WAL.
-fn server_that_writes_only_its_log(version: Version) -> Option<Server> {
+fn server_that_writes_only_its_log(version: EtcdMinorVersion) -> Option<TestEtcd> {
     let flags = [
         "--backend-batch-interval=1h",
         "--backend-batch-limit=1000000",
     ];
-    let options = Options {
+    let options = TestEtcdOptions {
         flags: flags.map(String::from).to_vec(),
-        ..Options::default()
+        ..TestEtcdOptions::default()
     };
-    Some(Server::start_with(&require(version)?, &options))
+    Some(TestEtcd::start_with(&require(version)?, &options))
 }
 
 #[test]
 fn keys_that_vanish_return_or_differ_are_shown_with_their_objects() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     let client = server.client();
     let pod = |kind: &str| [b"k8s\0\x0a\x09\x0a\x02v1\x12\x03", kind.as_bytes()].concat();
     client.put(b"/registry/pods/default/stays", &pod("Pod"));
@@ -159,7 +165,7 @@ fn keys_that_vanish_return_or_differ_are_shown_with_their_objects() {
 }
 
 /// A deterministic generator of random etcd requests.
-struct Numbers {
+struct RequestGenerator {
     state: u64,
     /// Whether a transaction may delete keys. Otherwise it may keep values: etcd crashes if a
     /// transaction does both to one key.
@@ -168,7 +174,7 @@ struct Numbers {
     nests: bool,
 }
 
-impl Numbers {
+impl RequestGenerator {
     fn below(&mut self, limit: u64) -> u64 {
         let state = self.state.wrapping_mul(6_364_136_223_846_793_005);
         self.state = state.wrapping_add(1);
@@ -205,28 +211,28 @@ impl Numbers {
             key,
             range_end,
             with: match self.below(5) {
-                0 => Compared::Version(self.below(4) as i64),
-                1 => Compared::CreateRevision(near(self)),
-                2 => Compared::ModRevision(near(self)),
-                3 => Compared::Value(self.value()),
-                _ => Compared::Lease(self.lease()),
+                0 => CompareTarget::Version(self.below(4) as i64),
+                1 => CompareTarget::CreateRevision(near(self)),
+                2 => CompareTarget::ModRevision(near(self)),
+                3 => CompareTarget::Value(self.value()),
+                _ => CompareTarget::Lease(self.lease()),
             },
             result: self.below(4) as i32,
         }
     }
 
-    fn change(&mut self, revision: i64, depth: u64) -> Change {
+    fn change(&mut self, revision: i64, depth: u64) -> TxnOperation {
         match self.below(9 - depth) {
-            0..3 => Change::Put(self.key(), self.value(), self.lease()),
-            3 if !self.deletes => Change::PutKeepingLease(self.key(), self.value()),
-            4 if !self.deletes => Change::PutKeepingValue(self.key(), self.lease()),
+            0..3 => TxnOperation::Put(self.key(), self.value(), self.lease()),
+            3 if !self.deletes => TxnOperation::PutKeepingLease(self.key(), self.value()),
+            4 if !self.deletes => TxnOperation::PutKeepingValue(self.key(), self.lease()),
             3..7 if self.deletes => {
                 let (key, end) = self.range();
-                Change::DeleteRange(key, end)
+                TxnOperation::DeleteRange(key, end)
             }
-            3..7 => Change::Put(self.key(), self.value(), 0),
-            _ if self.nests => Change::Transaction(self.transaction(revision, depth + 1)),
-            _ => Change::Put(self.key(), self.value(), 0),
+            3..7 => TxnOperation::Put(self.key(), self.value(), 0),
+            _ if self.nests => TxnOperation::Transaction(self.transaction(revision, depth + 1)),
+            _ => TxnOperation::Put(self.key(), self.value(), 0),
         }
     }
 
@@ -247,8 +253,13 @@ impl Numbers {
 
 /// Sends random requests, including some that are rejected before or after they reach the WAL.
 /// Since 3.5, etcd commits its database when a lease or an alarm is removed.
-fn busy_clients(server: &Server, client: &Client, seed: u64, writes_after_removals: bool) {
-    let mut numbers = Numbers {
+fn busy_clients(
+    server: &TestEtcd,
+    client: &BlockingEtcdClient,
+    seed: u64,
+    writes_after_removals: bool,
+) {
+    let mut numbers = RequestGenerator {
         state: seed,
         deletes: false,
         nests: true,
@@ -293,17 +304,28 @@ fn busy_clients(server: &Server, client: &Client, seed: u64, writes_after_remova
 
 #[rstest]
 fn the_log_of_a_member_that_crashed_is_read_as_etcd_reads_it(
-    #[values(Version(3, 4), Version(3, 5), Version(3, 6), Version(3, 7))] version: Version,
+    #[values(
+        EtcdMinorVersion(3, 4),
+        EtcdMinorVersion(3, 5),
+        EtcdMinorVersion(3, 6),
+        EtcdMinorVersion(3, 7)
+    )]
+    version: EtcdMinorVersion,
     #[values(1, 2, 3)] seed: u64,
 ) {
     let Some(mut server) = server_that_writes_only_its_log(version) else {
         return;
     };
-    busy_clients(&server, &server.client(), seed, version >= Version(3, 5));
+    busy_clients(
+        &server,
+        &server.client(),
+        seed,
+        version >= EtcdMinorVersion(3, 5),
+    );
     server.crash();
     let dir = TempDir::new().unwrap();
     let crashed = copied(&server, &dir);
-    server.start_again(&require(version).unwrap());
+    server.restart(&require(version).unwrap());
     let after = server.snapshot("after.db", &[]);
     let (_, revision) = server.client().member_id_and_revision();
 
@@ -320,15 +342,15 @@ fn the_log_of_a_member_that_crashed_is_read_as_etcd_reads_it(
 }
 
 #[test]
-fn a_member_that_crashed_while_it_took_over_the_database_of_the_leader_is_read_as_etcd_reads_it() {
-    let Some(binaries) = require_usual() else {
+fn crash_while_installing_leader_snapshot_is_read_like_etcd() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let options = Options {
+    let options = TestEtcdOptions {
         flags: vec!["--snapshot-count=20".into()],
-        ..Options::default()
+        ..TestEtcdOptions::default()
     };
-    let mut server = Server::start_with(&binaries, &options);
+    let mut server = TestEtcd::start_with(&binaries, &options);
     let client = server.client();
     client.put(b"before", b"1");
     std::thread::sleep(std::time::Duration::from_millis(300));
@@ -366,7 +388,7 @@ fn a_member_that_crashed_while_it_took_over_the_database_of_the_leader_is_read_a
     std::fs::rename(server.db(), &received).unwrap();
     std::fs::copy(&old, server.db()).unwrap();
     let crashed = copied(&server, &dir);
-    server.start_again(&binaries);
+    server.restart(&binaries);
     let after = server.snapshot("after.db", &[]);
     let (_, revision) = server.client().member_id_and_revision();
     let json = diff(&crashed, &after);
@@ -392,12 +414,13 @@ fn a_member_that_crashed_while_it_took_over_the_database_of_the_leader_is_read_a
 }
 
 #[test]
-fn a_log_that_changes_more_keys_than_fit_in_memory_is_left_out_from_there_and_said() {
-    let Some(mut server) = server_that_writes_only_its_log(Version(3, 6)) else {
+fn wal_entries_beyond_the_memory_limit_are_skipped_and_reported() {
+    let Some(mut server) = server_that_writes_only_its_log(EtcdMinorVersion(3, 6)) else {
         return;
     };
     let client = server.client();
-    let put = |number: u32| Change::Put(format!("{number:0>150}").into_bytes(), b"1".to_vec(), 0);
+    let put =
+        |number: u32| TxnOperation::Put(format!("{number:0>150}").into_bytes(), b"1".to_vec(), 0);
     // Repeated writes to the same keys need no additional memory.
     client.transact_many((0..600).map(|_| (0..64).map(put).collect()));
     client.transact_many((0..500u32).map(|batch| (0..64).map(|at| put(batch * 64 + at)).collect()));
@@ -422,8 +445,8 @@ fn a_log_that_changes_more_keys_than_fit_in_memory_is_left_out_from_there_and_sa
 }
 
 #[test]
-fn what_a_log_does_under_authentication_is_left_out_and_said() {
-    let Some(mut server) = server_that_writes_only_its_log(Version(3, 6)) else {
+fn wal_entries_under_authentication_are_skipped_and_reported() {
+    let Some(mut server) = server_that_writes_only_its_log(EtcdMinorVersion(3, 6)) else {
         return;
     };
     let client = server.client();
@@ -447,8 +470,8 @@ fn what_a_log_does_under_authentication_is_left_out_and_said() {
 }
 
 #[test]
-fn a_running_member_a_missing_log_and_a_damaged_one_are_refused() {
-    let Some(mut server) = server_that_writes_only_its_log(Version(3, 6)) else {
+fn running_member_and_missing_or_corrupt_wal_are_refused() {
+    let Some(mut server) = server_that_writes_only_its_log(EtcdMinorVersion(3, 6)) else {
         return;
     };
     server.client().put(b"a", b"1");
@@ -493,7 +516,7 @@ fn a_running_member_a_missing_log_and_a_damaged_one_are_refused() {
     let message = refused(&[text(&crashed), text(&snapshot)]);
     assert!(message.contains("no WAL files (*.wal) found"), "{message}");
     // The log of another member.
-    let Some(mut other) = server_that_writes_only_its_log(Version(3, 6)) else {
+    let Some(mut other) = server_that_writes_only_its_log(EtcdMinorVersion(3, 6)) else {
         return;
     };
     for number in 0..50u32 {
@@ -525,12 +548,12 @@ fn a_running_member_a_missing_log_and_a_damaged_one_are_refused() {
 fn four_hundred_thousand_keys_are_compared_in_32_mib() {
     let dir = TempDir::new().unwrap();
     let [now, then] = ["now", "then"].map(|name| dir.path().join(name));
-    let mut store = Store::default();
+    let mut store = MvccModel::default();
     let key = |number: u32| format!("/registry/pods/some-namespace/{:08}", number.reverse_bits());
     for number in 0..400_000u32 {
         store.put(key(number).as_bytes(), b"v");
     }
-    let file = |store: &Store| write(&store.database(), &bolt_file::Options::default());
+    let file = |store: &MvccModel| write(&store.database(), &bolt_file::BoltFileOptions::default());
     std::fs::write(&then, file(&store)).unwrap();
     for number in (0..400_000u32).step_by(4) {
         store.delete(key(number).as_bytes());
@@ -561,11 +584,11 @@ fn four_hundred_thousand_keys_are_compared_in_32_mib() {
 fn a_key_longer_than_any_client_writes_is_named() {
     let dir = TempDir::new().unwrap();
     let file = dir.path().join("db");
-    let mut store = Store::default();
+    let mut store = MvccModel::default();
     store.put(&vec![b'k'; 70_000], b"v");
     std::fs::write(
         &file,
-        write(&store.database(), &bolt_file::Options::default()),
+        write(&store.database(), &bolt_file::BoltFileOptions::default()),
     )
     .unwrap();
     let message = refused(&[text(&file), text(&file)]);

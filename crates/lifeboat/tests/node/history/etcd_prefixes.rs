@@ -6,11 +6,11 @@ use crate::support::node::{backup_once, lifeboat, text, told};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use tempfile::TempDir;
-use test_support::bolt_file::{Options, with_trailer, write};
-use test_support::etcd_binaries::require_usual;
-use test_support::etcd_client::Client;
-use test_support::etcd_content::Store;
-use test_support::etcd_server::Server;
+use test_support::bolt_file::{BoltFileOptions, with_trailer, write};
+use test_support::etcd_binaries::require_default;
+use test_support::etcd_client::BlockingEtcdClient;
+use test_support::etcd_content::MvccModel;
+use test_support::etcd_server::TestEtcd;
 
 fn config_map(namespace: &str, value: &str) -> Vec<u8> {
     let map = json!({
@@ -22,7 +22,7 @@ fn config_map(namespace: &str, value: &str) -> Vec<u8> {
 
 /// A snapshot with a ConfigMap `shop/web` under each of these roots. Its content is the root.
 fn snapshot(dir: &TempDir, roots: &[&str]) -> PathBuf {
-    let mut store = Store::default();
+    let mut store = MvccModel::default();
     store.put(b"compact_rev_key", b"1");
     for root in roots {
         let key = format!("{root}/configmaps/shop/web");
@@ -34,7 +34,7 @@ fn snapshot(dir: &TempDir, roots: &[&str]) -> PathBuf {
         store.put(key.as_bytes(), namespace.to_string().as_bytes());
     }
     let path = dir.path().join(format!("{}.db", roots.len()));
-    let database = write(&store.database(), &Options::default());
+    let database = write(&store.database(), &BoltFileOptions::default());
     std::fs::write(&path, with_trailer(database)).unwrap();
     path
 }
@@ -71,7 +71,7 @@ fn the_objects_of_the_only_api_server_are_found_whatever_its_prefix_is() {
 }
 
 #[test]
-fn of_several_api_servers_a_person_chooses_one_by_its_own_flag() {
+fn etcd_prefix_flag_selects_one_of_several_api_servers() {
     let dir = TempDir::new().unwrap();
     let tenants = ["/default_tenant-a", "/default_tenant-b", "/c/registry"];
     let snapshot = snapshot(&dir, &tenants);
@@ -133,17 +133,17 @@ fn many_api_servers_are_counted_and_only_some_of_them_named() {
     assert!(told.len() < 600, "{told}");
 }
 
-fn put(client: &Client, root: &str, value: &str) {
+fn put(client: &BlockingEtcdClient, root: &str, value: &str) {
     let key = format!("{root}/configmaps/shop/web");
     client.put(key.as_bytes(), &config_map("shop", value));
 }
 
 #[test]
-fn the_log_and_what_fills_etcd_are_told_apart_by_api_server() {
-    let Some(binaries) = require_usual() else {
+fn log_and_top_distinguish_api_servers() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     let client = server.client();
     for root in ["/default_tenant-a", "/default_tenant-b"] {
         put(&client, root, "first");
@@ -187,11 +187,11 @@ fn the_log_and_what_fills_etcd_are_told_apart_by_api_server() {
 }
 
 #[test]
-fn objects_come_back_after_somebody_has_deleted_everything_of_an_api_server() {
-    let Some(binaries) = require_usual() else {
+fn objects_are_found_after_their_entire_prefix_is_deleted() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     let client = server.client();
     let dir = TempDir::new().unwrap();
     let repository = dir.path().join("backups");

@@ -3,22 +3,22 @@
 use crate::support::node;
 use crate::support::node::restore::{read_log_of, restored, revision};
 use crate::support::node::{backup_once, names, text, told};
-use history::state_view::{About, Past, Unsure, When};
+use history::state_view::{KeyScope, RequestedPoint, StateUncertainty, StateView};
 use repository::change_log::ChangeLog;
 use repository::directory::Repository;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tempfile::TempDir;
-use test_support::etcd_binaries::require_usual;
-use test_support::etcd_server::Server;
+use test_support::etcd_binaries::require_default;
+use test_support::etcd_server::TestEtcd;
 
 const ALL: &str = "/registry/secrets/shop/";
 const LOST: &str = "/registry/secrets/shop/lost";
 
 /// A cluster in which a key is deleted some time after the revision under test.
-struct Story {
-    server: Server,
+struct GapScenario {
+    server: TestEtcd,
     dir: TempDir,
     log: ChangeLog,
     minutes: i64,
@@ -26,7 +26,7 @@ struct Story {
     moment: i64,
 }
 
-impl Story {
+impl GapScenario {
     fn repository(&self) -> PathBuf {
         self.dir.path().join("backups")
     }
@@ -44,7 +44,7 @@ impl Story {
     fn read_log(&mut self) {
         let entries = Repository::open(&self.repository()).unwrap().entries();
         let entries = entries.unwrap();
-        let record = entries.iter().find_map(|entry| entry.record()).unwrap();
+        let record = entries.iter().find_map(|entry| entry.metadata()).unwrap();
         let cluster_id = u64::from_str_radix(&record.member.cluster_id, 16).unwrap();
         let snapshot = self.server.snapshot(&format!("{}.db", self.minutes), &[]);
         read_log_of(&self.log, cluster_id, &snapshot, self.minutes);
@@ -53,16 +53,16 @@ impl Story {
 
     /// Starts a cluster whose backup and change log hold `lost` and `changed` with their first
     /// values.
-    fn begin(left_out: Option<Vec<String>>) -> Option<Story> {
-        let server = Server::start(&require_usual()?);
+    fn begin(left_out: Option<Vec<String>>) -> Option<GapScenario> {
+        let server = TestEtcd::start(&require_default()?);
         let dir = TempDir::new().unwrap();
         let repository = dir.path().join("backups");
         std::fs::create_dir(&repository).unwrap();
-        let log = ChangeLog::of(&Repository::open(&repository).unwrap());
-        let mut story = Story {
+        let log = ChangeLog::for_repository(&Repository::open(&repository).unwrap());
+        let mut story = GapScenario {
             server,
             dir,
-            log: log.without(left_out),
+            log: log.with_excluded_prefixes(left_out),
             minutes: 0,
             moment: 0,
         };
@@ -89,24 +89,24 @@ impl Story {
 }
 
 /// The names of the keys at a revision, with their values.
-fn at(repository: &Path, revision: i64, key: Option<&str>) -> (Vec<String>, Unsure) {
+fn at(repository: &Path, revision: i64, key: Option<&str>) -> (Vec<String>, StateUncertainty) {
     let repository = Repository::open(repository).unwrap();
     let mut found = Vec::new();
-    let mut take = |one: history::state_view::Found<'_>| {
+    let mut take = |one: history::state_view::PastKeyValue<'_>| {
         let name = text(Path::new(std::str::from_utf8(one.key).unwrap())).replace(ALL, "");
         found.push(format!("{name}={}", String::from_utf8_lossy(one.value)));
         ControlFlow::Continue(())
     };
-    let when = When::Revision(revision);
+    let when = RequestedPoint::Revision(revision);
     let prefixes = [ALL.as_bytes().to_vec()];
     let unsure = match key {
         Some(key) => {
-            let past = Past::open(&repository, when, About::Key(key.as_bytes())).unwrap();
-            past.one(key.as_bytes(), &mut take).unwrap()
+            let past = StateView::open(&repository, when, KeyScope::Key(key.as_bytes())).unwrap();
+            past.visit_key(key.as_bytes(), &mut take).unwrap()
         }
         None => {
-            let past = Past::open(&repository, when, About::Prefixes(&prefixes)).unwrap();
-            past.each(&prefixes, &|_| true, &mut take).unwrap()
+            let past = StateView::open(&repository, when, KeyScope::Prefixes(&prefixes)).unwrap();
+            past.for_each_key(&prefixes, &|_| true, &mut take).unwrap()
         }
     };
     (found, unsure)
@@ -115,9 +115,8 @@ fn at(repository: &Path, revision: i64, key: Option<&str>) -> (Vec<String>, Unsu
 const THEN: [&str; 4] = ["changed=then", "kept=then", "lost=then", "other=then"];
 
 #[test]
-fn an_object_that_was_deleted_where_changes_are_missing_is_found_in_an_earlier_backup_or_said_to_be_unknown()
- {
-    let Some(mut story) = Story::begin(None) else {
+fn object_deleted_in_a_gap_comes_from_a_backup_or_is_unknown() {
+    let Some(mut story) = GapScenario::begin(None) else {
         return;
     };
     story.delete();
@@ -126,12 +125,12 @@ fn an_object_that_was_deleted_where_changes_are_missing_is_found_in_an_earlier_b
     story.put("other", "later");
     story.read_log();
     story.back_up();
-    assert_eq!(story.log.reach().unwrap().unwrap().gaps, 1);
+    assert_eq!(story.log.coverage().unwrap().unwrap().gaps, 1);
     let repository = story.repository();
 
-    let whole = (THEN.map(String::from).to_vec(), Unsure::default());
+    let whole = (THEN.map(String::from).to_vec(), StateUncertainty::default());
     assert_eq!(at(&repository, story.moment, None), whole);
-    let one = (vec!["lost=then".to_string()], Unsure::default());
+    let one = (vec!["lost=then".to_string()], StateUncertainty::default());
     assert_eq!(at(&repository, story.moment, Some(LOST)), one);
 
     story.remove_first_backup();
@@ -140,24 +139,24 @@ fn an_object_that_was_deleted_where_changes_are_missing_is_found_in_an_earlier_b
     assert_eq!(unsure.unknown_count, 1);
     assert_eq!(unsure.missing, [""]);
     let (found, unsure) = at(&repository, story.moment, Some(LOST));
-    assert!(found.is_empty() && unsure != Unsure::default());
+    assert!(found.is_empty() && unsure != StateUncertainty::default());
     // A key that has not changed since then is still known.
     let kept = format!("{ALL}kept");
-    let known = (vec!["kept=then".to_string()], Unsure::default());
+    let known = (vec!["kept=then".to_string()], StateUncertainty::default());
     assert_eq!(at(&repository, story.moment, Some(&kept)), known);
 }
 
 #[test]
-fn kinds_that_the_log_leaves_out_are_as_the_backup_has_them_and_what_may_be_missing_is_said() {
+fn excluded_resources_come_from_the_backup_or_are_reported_missing() {
     let secrets = vec!["/registry/secrets/".to_string()];
-    let Some(mut story) = Story::begin(Some(secrets.clone())) else {
+    let Some(mut story) = GapScenario::begin(Some(secrets.clone())) else {
         return;
     };
     let repository = story.repository();
     // The backup has the newest known state of excluded resources.
     let (found, unsure) = at(&repository, story.moment, None);
     assert_eq!(found, &THEN[..3]);
-    assert_eq!(unsure, Unsure::default());
+    assert_eq!(unsure, StateUncertainty::default());
 
     story.delete();
     story.read_log();
@@ -172,14 +171,14 @@ fn kinds_that_the_log_leaves_out_are_as_the_backup_has_them_and_what_may_be_miss
 }
 
 #[test]
-fn members_begin_together_only_if_the_logs_of_their_nodes_lead_to_the_same_data() {
-    let Some(mut story) = Story::begin(None) else {
+fn members_share_a_token_only_if_their_logs_give_the_same_data() {
+    let Some(mut story) = GapScenario::begin(None) else {
         return;
     };
     let backup = names(&story.repository(), "backup").remove(0);
     let entries = Repository::open(&story.repository()).unwrap().entries();
     let cluster_id = &entries.unwrap()[0]
-        .record()
+        .metadata()
         .unwrap()
         .member
         .cluster_id
@@ -199,7 +198,8 @@ fn members_begin_together_only_if_the_logs_of_their_nodes_lead_to_the_same_data(
     let snapshot = story.server.snapshot("late.db", &[]);
     let left_out = Some(vec![format!("{ALL}late")]);
     for (node, left_out) in [(&one, None), (&other, None), (&poorer, left_out)] {
-        let log = ChangeLog::of(&Repository::open(node).unwrap()).without(left_out);
+        let log = ChangeLog::for_repository(&Repository::open(node).unwrap())
+            .with_excluded_prefixes(left_out);
         read_log_of(&log, cluster_id, &snapshot, story.minutes);
     }
     story.minutes += 5;
@@ -231,7 +231,7 @@ fn members_begin_together_only_if_the_logs_of_their_nodes_lead_to_the_same_data(
 
 #[test]
 fn what_is_asked_while_a_backup_is_removed_is_answered_by_another_one() {
-    let Some(story) = Story::begin(None) else {
+    let Some(story) = GapScenario::begin(None) else {
         return;
     };
     let root = story.repository();
@@ -261,7 +261,8 @@ fn what_is_asked_while_a_backup_is_removed_is_answered_by_another_one() {
                 std::thread::sleep(Duration::from_micros(round as u64 * 20));
                 std::fs::rename(root.join(name), copies.join("removed")).unwrap();
             });
-            let past = Past::open(&repository, When::Newest, About::Prefixes(&[]));
+            let past =
+                StateView::open(&repository, RequestedPoint::Newest, KeyScope::Prefixes(&[]));
             assert!(past.is_ok(), "{}", past.err().unwrap());
         });
         std::fs::remove_dir_all(copies.join("removed")).unwrap();
@@ -270,8 +271,8 @@ fn what_is_asked_while_a_backup_is_removed_is_answered_by_another_one() {
 }
 
 #[test]
-fn a_damaged_byte_in_the_newest_backup_hides_no_moment_before_it() {
-    let Some(mut story) = Story::begin(None) else {
+fn corrupt_newest_backup_does_not_hide_earlier_revisions() {
+    let Some(mut story) = GapScenario::begin(None) else {
         return;
     };
     let value = "the value of the newest change";

@@ -1,8 +1,10 @@
 //! Tests that the memory use of commands does not grow with the change log, and that commands
 //! cannot exhaust a limit that they share with a server.
 
-use crate::support::node::{Agent, backup_once, command, text, told, wait_until, wait_within};
-use change_log::{Head, LastRecord, Mark, Progress, Record, SegmentWriter};
+use crate::support::node::{
+    BackupServerProcess, backup_once, command, text, told, wait_until, wait_within,
+};
+use change_log::{LastRecord, LogRecord, RaftProgress, RevisionMark, SegmentHeader, SegmentWriter};
 use etcd_file::mvcc::Revision;
 use jiff::Timestamp;
 use rustix::fs::{FlockOperation, flock};
@@ -12,9 +14,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 use tempfile::TempDir;
-use test_support::etcd_binaries::require_usual;
+use test_support::etcd_binaries::require_default;
 use test_support::etcd_content::key_value;
-use test_support::etcd_server::Server;
+use test_support::etcd_server::TestEtcd;
 use test_support::peak_memory::PeakMemory;
 
 const COMMAND_TARGET_MIB: f64 = 48.0;
@@ -27,16 +29,16 @@ type Change = (String, i64, String);
 
 /// A repository with a change log that is written directly, which is much quicker than through
 /// etcd.
-struct Log {
+struct SyntheticLog {
     dir: TempDir,
     life: u64,
     revision: i64,
     second: i64,
 }
 
-impl Log {
+impl SyntheticLog {
     fn new() -> Self {
-        let log = Log {
+        let log = SyntheticLog {
             dir: TempDir::new().unwrap(),
             life: 1,
             revision: 1,
@@ -50,8 +52,8 @@ impl Log {
         self.dir.path().join("backups")
     }
 
-    fn mark(&self) -> Mark {
-        Mark {
+    fn mark(&self) -> RevisionMark {
+        RevisionMark {
             revision: self.revision,
             at: Timestamp::from_second(self.second).unwrap(),
         }
@@ -73,14 +75,14 @@ impl Log {
             };
             let main = self.revision;
             let stored = key_value(key.as_bytes(), 2, main, version, value.as_bytes(), 0);
-            let record = Record::of(Revision { main, sub: 0 }, version == 0, &stored);
+            let record = LogRecord::parse(Revision { main, sub: 0 }, version == 0, &stored);
             writer.push(&record.unwrap()).unwrap();
         }
         for _ in 0..seconds {
             (self.revision, self.second) = (self.revision + 1, self.second + 1);
             marks.push(self.mark());
         }
-        let mut head = Head {
+        let mut head = SegmentHeader {
             version: 1,
             life: self.life,
             cluster_id: format!("{:016x}", 7),
@@ -92,7 +94,7 @@ impl Log {
                 sub: 0,
                 crc32c: 0,
             },
-            progress: Progress::default(),
+            progress: RaftProgress::default(),
             records: 0,
             without_base: 0,
             left_out: Vec::new(),
@@ -138,12 +140,12 @@ impl Log {
 
 #[test]
 fn memory_does_not_grow_with_the_number_of_segments() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let mut log = Log::new();
+    let mut log = SyntheticLog::new();
     log.add_burst(110);
-    let backup = backup_once(&Server::start(&binaries), &log.repository(), &[]);
+    let backup = backup_once(&TestEtcd::start(&binaries), &log.repository(), &[]);
     assert!(backup.status.success(), "{}", told(&backup));
     let changes = log.run_within_target("log all -A --etcd-prefix /registry");
     assert!(changes.contains("(1660 more not shown)"), "{changes}");
@@ -153,7 +155,7 @@ fn memory_does_not_grow_with_the_number_of_segments() {
 
 #[test]
 fn memory_does_not_grow_with_the_number_of_changes_that_are_shown() {
-    let mut log = Log::new();
+    let mut log = SyntheticLog::new();
     for version in 1..=2 {
         let data = version.to_string().repeat(64 << 10);
         let change = |number| (format!("{number:03}"), version, data.clone());
@@ -170,7 +172,7 @@ fn memory_does_not_grow_with_the_number_of_changes_that_are_shown() {
 #[test]
 fn a_week_with_a_mark_for_every_second_takes_little_memory() {
     let peak_mib = |seconds| {
-        let mut log = Log::new();
+        let mut log = SyntheticLog::new();
         for version in 1..=28 {
             log.add(
                 seconds,
@@ -188,7 +190,7 @@ fn a_week_with_a_mark_for_every_second_takes_little_memory() {
 
 #[test]
 fn more_segments_than_the_soft_limit_on_open_files_leave_no_gap() {
-    let mut log = Log::new();
+    let mut log = SyntheticLog::new();
     for version in 1..=100 {
         log.add(
             1,
@@ -207,8 +209,8 @@ fn more_segments_than_the_soft_limit_on_open_files_leave_no_gap() {
 
 #[test]
 #[ignore = "reads millions of changes, which takes minutes in a debug build"]
-fn memory_does_not_grow_with_the_number_of_deletions_or_of_keys_before_a_restore() {
-    let mut log = Log::new();
+fn memory_does_not_grow_with_deletions_or_keys_before_a_restore() {
+    let mut log = SyntheticLog::new();
     let deletions = |count| (0..count).map(|number| (format!("{number:07}"), 0, String::new()));
     log.add(1, deletions(2_000_000));
     // There is no backup, so it ends when it has found the point in time.
@@ -223,17 +225,17 @@ fn memory_does_not_grow_with_the_number_of_deletions_or_of_keys_before_a_restore
 #[test]
 #[ignore = "the server merges in short slices, so this can take minutes"]
 fn a_server_merges_a_day_of_segments_within_its_target() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let mut log = Log::new();
+    let mut log = SyntheticLog::new();
     for hour in 0..24 {
         let change = |number| (format!("{number:02}-{hour}"), 1, "x".repeat(32 << 10));
         log.add(3600, (0..32).map(change));
     }
-    let etcd = Server::start(&binaries);
+    let etcd = TestEtcd::start(&binaries);
     etcd.client().put(b"key", b"value");
-    let agent = Agent::start(&etcd, &log.repository(), &["--schedule", "@every 1s"]);
+    let agent = BackupServerProcess::start(&etcd, &log.repository(), &["--schedule", "@every 1s"]);
     let peak = PeakMemory::watch(agent.child.id());
     let (limit, every) = (Duration::from_secs(900), Duration::from_millis(200));
     wait_within(limit, every, "the merges", || {
@@ -257,13 +259,14 @@ fn write_cgroup(dir: &Path, limit_bytes: u64, pids: &[u32]) {
 
 #[test]
 fn commands_beside_a_server_queue_and_fail_before_memory_runs_out() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let (etcd, cgroup) = (Server::start(&binaries), TempDir::new().unwrap());
-    let agent = Agent::start(&etcd, &cgroup.path().join("backups"), &["--enabled=false"]);
+    let (etcd, cgroup) = (TestEtcd::start(&binaries), TempDir::new().unwrap());
+    let agent =
+        BackupServerProcess::start(&etcd, &cgroup.path().join("backups"), &["--enabled=false"]);
     agent.wait_for("not taking backups");
-    let mut log = Log::new();
+    let mut log = SyntheticLog::new();
     log.add_burst(40);
     let in_cgroup = |line: &str| {
         let mut command = log.command(line);

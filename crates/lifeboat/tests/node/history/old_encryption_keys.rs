@@ -6,15 +6,15 @@ use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use serde_json::json;
 use std::path::Path;
 use tempfile::TempDir;
-use test_support::etcd_binaries::require_usual;
-use test_support::etcd_server::Server;
+use test_support::etcd_binaries::require_default;
+use test_support::etcd_server::TestEtcd;
 
 /// A base64-encoded encryption key.
 const FIRST: &str = "AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=";
 const SECOND: &str = "AQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQE=";
 
 /// Writes a secret as an API server with this key does it.
-fn put_secret(server: &Server, name: &str, key_name: &str, key: [u8; 32]) {
+fn put_secret(server: &TestEtcd, name: &str, key_name: &str, key: [u8; 32]) {
     let path = format!("/registry/secrets/shop/{name}");
     let secret = json!({
         "kind": "Secret", "apiVersion": "v1", "metadata": {"name": name, "namespace": "shop"},
@@ -30,7 +30,7 @@ fn put_secret(server: &Server, name: &str, key_name: &str, key: [u8; 32]) {
 }
 
 /// Takes a backup of a node whose API server has only `key`.
-fn back_up(server: &Server, dir: &Path, key: &str) {
+fn back_up(server: &TestEtcd, dir: &Path, key: &str) {
     let config = dir.join("config");
     std::fs::create_dir_all(&config).unwrap();
     let text_of_config = format!(
@@ -43,11 +43,11 @@ fn back_up(server: &Server, dir: &Path, key: &str) {
 }
 
 #[test]
-fn a_secret_from_before_a_new_key_is_read_with_the_archive_of_an_older_backup() {
-    let Some(binaries) = require_usual() else {
+fn old_secret_is_decrypted_with_the_key_from_an_older_backup() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     let dir = TempDir::new().unwrap();
     put_secret(&server, "old", "key1", [0; 32]);
     back_up(&server, dir.path(), FIRST);

@@ -3,10 +3,10 @@
 use crate::support::node;
 use crate::support::node::restore::{hash_kv, read_log, refused, start_restored};
 use crate::support::node::{lifeboat, text, told};
-use etcd_file::bolt::Bolt;
-use etcd_file::check::{Origin, check};
+use etcd_file::bolt::BoltFile;
+use etcd_file::check::{FileOrigin, check};
 use etcd_file::mvcc::hash_kv as offline_hash_kv;
-use etcd_file::{Part, Scratch};
+use etcd_file::{FilePrefix, Scratch};
 use repository::change_log::ChangeLog;
 use repository::directory::Repository;
 use serde_json::Value;
@@ -14,9 +14,9 @@ use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
-use test_support::etcd_binaries::{Binaries, VERSIONS, require, require_usual};
-use test_support::etcd_client::{Change, Client, Transaction};
-use test_support::etcd_server::Server;
+use test_support::etcd_binaries::{EtcdInstallation, VERSIONS, require, require_default};
+use test_support::etcd_client::{BlockingEtcdClient, Transaction, TxnOperation};
+use test_support::etcd_server::TestEtcd;
 
 /// A seeded xorshift generator.
 struct Random(u64);
@@ -31,7 +31,7 @@ impl Random {
 }
 
 /// The state of etcd at a revision.
-struct Then {
+struct ExpectedState {
     revision: i64,
     /// Each key with its value, its revisions, its version and its lease.
     keys: Value,
@@ -40,7 +40,7 @@ struct Then {
 }
 
 /// All keys, as `etcdctl` shows them.
-fn keys(server: &Server) -> (i64, Value) {
+fn keys(server: &TestEtcd) -> (i64, Value) {
     let all = server.etcdctl_ok(&["get", "", "--prefix", "-w", "json"]);
     let mut all: Value = serde_json::from_str(&all).unwrap();
     let revision = all["header"]["revision"].as_i64().unwrap();
@@ -49,19 +49,19 @@ fn keys(server: &Server) -> (i64, Value) {
 
 /// A cluster with a random history. Its change log is in a repository without backups.
 struct Cluster {
-    server: Server,
-    client: Client,
+    server: TestEtcd,
+    client: BlockingEtcdClient,
     dir: TempDir,
     random: Random,
     leases: Vec<i64>,
     /// The revision and path of each snapshot.
     snapshots: Vec<(i64, PathBuf)>,
-    then: Vec<Then>,
+    then: Vec<ExpectedState>,
 }
 
 impl Cluster {
-    fn start(binaries: &Binaries, seed: u64) -> Cluster {
-        let server = Server::start(binaries);
+    fn start(binaries: &EtcdInstallation, seed: u64) -> Cluster {
+        let server = TestEtcd::start(binaries);
         Cluster {
             client: server.client(),
             server,
@@ -85,11 +85,11 @@ impl Cluster {
         format!("/registry/{of_type}/{:02}", self.random.below(12)).into_bytes()
     }
 
-    fn put(&mut self) -> Change {
+    fn put(&mut self) -> TxnOperation {
         let lease = self.leases[self.random.below(self.leases.len() as u64) as usize];
         let len = [3, 300, 9000][self.random.below(3) as usize];
         let value = vec![self.random.below(256) as u8; len];
-        Change::Put(self.key(), value, lease)
+        TxnOperation::Put(self.key(), value, lease)
     }
 
     fn change(&mut self) {
@@ -109,13 +109,16 @@ impl Cluster {
             2 | 3 => {
                 let (from, to) = (self.key(), self.key());
                 vec![
-                    Change::DeleteRange(from.clone().min(to.clone()), from.max(to)),
+                    TxnOperation::DeleteRange(from.clone().min(to.clone()), from.max(to)),
                     self.put(),
                 ]
             }
             4 => {
                 let key = self.key();
-                vec![Change::DeleteRange(key.clone(), [&key[..], b"\0"].concat())]
+                vec![TxnOperation::DeleteRange(
+                    key.clone(),
+                    [&key[..], b"\0"].concat(),
+                )]
             }
             _ => (0..=self.random.below(3)).map(|_| self.put()).collect(),
         };
@@ -128,7 +131,7 @@ impl Cluster {
 
     fn remember(&mut self, hash: Option<u64>) {
         let (revision, keys) = keys(&self.server);
-        self.then.push(Then {
+        self.then.push(ExpectedState {
             revision,
             keys,
             hash,
@@ -181,18 +184,18 @@ impl Cluster {
 /// HashKV of a snapshot at its end, computed from its file.
 fn hash_of_file(snapshot: &Path, revision: i64) -> u64 {
     let file = std::fs::read(snapshot).unwrap();
-    let data = Part::first(&file, file.len() as u64 - 32);
+    let data = FilePrefix::new(&file, file.len() as u64 - 32);
     let scratch = || -> std::io::Result<Box<dyn Scratch>> { Ok(Box::new(Vec::<u8>::new())) };
     let go_on = &mut |_| ControlFlow::Continue(());
-    let checked = check(&data, Origin::Snapshot, &scratch, go_on).unwrap();
+    let checked = check(&data, FileOrigin::Snapshot, &scratch, go_on).unwrap();
     let summary = checked.summary.unwrap();
     assert_eq!(summary.current_revision, revision);
-    let bolt = Bolt::open(&data).unwrap();
+    let bolt = BoltFile::open(&data).unwrap();
     u64::from(offline_hash_kv(&bolt, &summary, revision, go_on).unwrap())
 }
 
 /// Starts etcd from a snapshot, compares every key, and checks that later writes behave the same.
-fn assert_same(binaries: &Binaries, snapshot: &Path, then: &Then) {
+fn assert_same(binaries: &EtcdInstallation, snapshot: &Path, then: &ExpectedState) {
     let (server, _) = start_restored(binaries, text(snapshot), &[]);
     let (revision, found) = keys(&server);
     assert_eq!((revision, &found), (then.revision, &then.keys));
@@ -201,7 +204,7 @@ fn assert_same(binaries: &Binaries, snapshot: &Path, then: &Then) {
     let client = server.client();
     for key in before {
         let key = base64(key["key"].as_str().unwrap());
-        client.transact([Change::PutKeepingLease(key, b"new".to_vec())]);
+        client.transact([TxnOperation::PutKeepingLease(key, b"new".to_vec())]);
     }
     let (_, after) = keys(&server);
     for (before, after) in before.iter().zip(after.as_array().into_iter().flatten()) {
@@ -229,7 +232,7 @@ fn base64(text: &str) -> Vec<u8> {
 }
 
 /// Returns how many revisions were compared by hash and how many by keys.
-fn compare_random_history(binaries: &Binaries, seed: u64) -> [usize; 2] {
+fn compare_random_history(binaries: &EtcdInstallation, seed: u64) -> [usize; 2] {
     println!("etcd {}, seed {seed}", binaries.version);
     let mut cluster = Cluster::start(binaries, seed);
     for round in 0..4 + cluster.random.below(5) as i64 {
@@ -266,8 +269,8 @@ fn compare_random_history(binaries: &Binaries, seed: u64) -> [usize; 2] {
 }
 
 #[test]
-fn a_restored_moment_is_what_etcd_had_at_this_revision() {
-    let Some(binaries) = require_usual() else {
+fn restored_revision_matches_what_etcd_had() {
+    let Some(binaries) = require_default() else {
         return;
     };
     let compared: Vec<_> = (1..=2)
@@ -305,7 +308,7 @@ fn two_hundred_random_histories_are_restored_with_each_version_of_etcd() {
 
 #[test]
 fn a_log_that_does_not_lead_there_is_refused_with_the_reason() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
     let mut cluster = Cluster::start(&binaries, 7);
@@ -348,7 +351,7 @@ fn a_log_that_does_not_lead_there_is_refused_with_the_reason() {
     assert!(told.contains("it is outside the recovery window"), "{told}");
 
     // A corrupt, truncated or removed segment counts as missing.
-    let stored = ChangeLog::of(&Repository::open(&repository).unwrap()).stored();
+    let stored = ChangeLog::for_repository(&Repository::open(&repository).unwrap()).list_segments();
     let segment = repository
         .join(".changes")
         .join(stored.unwrap()[2].name.to_string());
@@ -370,10 +373,10 @@ fn a_log_that_does_not_lead_there_is_refused_with_the_reason() {
 #[ignore = "takes a minute or two: 20,000 changes of 10 kB"]
 fn many_long_changes_are_restored_in_little_memory() {
     const CHANGES: u64 = 20_000;
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     let client = server.client();
     let dir = TempDir::new().unwrap();
     client.put(b"first", b"");
@@ -387,7 +390,7 @@ fn many_long_changes_are_restored_in_little_memory() {
                 value.extend(random.below(1 << 50).to_le_bytes());
             }
             let key = format!("/registry/pods/{part}-{number}");
-            vec![Change::Put(key.into_bytes(), value, 0)]
+            vec![TxnOperation::Put(key.into_bytes(), value, 0)]
         });
         client.transact_many(changes);
         let snapshot = server.snapshot("later.db", &[]);

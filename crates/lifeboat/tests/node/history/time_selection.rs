@@ -1,7 +1,7 @@
 //! Tests how a time or revision on the command line resolves to a recovery point.
 
 use crate::support::node::restore::{log_backup, read_log, read_log_of, refused, start_restored};
-use crate::support::node::{Agent, backup_once, lifeboat, text, told, wait_until};
+use crate::support::node::{BackupServerProcess, backup_once, lifeboat, text, told, wait_until};
 use etcd_file::wire::write_varint;
 use jiff::{SignedDuration, Timestamp};
 use repository::change_log::ChangeLog;
@@ -10,17 +10,17 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 use tempfile::TempDir;
-use test_support::etcd_binaries::require_usual;
-use test_support::etcd_server::Server;
+use test_support::etcd_binaries::require_default;
+use test_support::etcd_server::TestEtcd;
 
 #[test]
 fn a_revision_that_exists_twice_after_a_restore_is_not_guessed() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let first = Server::start(&binaries);
+    let first = TestEtcd::start(&binaries);
     let dir = TempDir::new().unwrap();
-    let put = |server: &Server, value: &str| server.client().put(b"key", value.as_bytes());
+    let put = |server: &TestEtcd, value: &str| server.client().put(b"key", value.as_bytes());
     put(&first, "common");
     let common = put(&first, "common, too");
     let base = first.snapshot("base.db", &[]);
@@ -70,10 +70,10 @@ fn node_lease(at: Timestamp) -> Vec<u8> {
 
 #[test]
 fn a_time_between_two_readings_is_found_by_the_leases_of_nodes() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     let client = server.client();
     let dir = TempDir::new().unwrap();
     client.put(b"/registry/pods/shop/web", b"0");
@@ -103,17 +103,17 @@ fn a_time_between_two_readings_is_found_by_the_leases_of_nodes() {
 
 #[test]
 fn a_server_keeps_what_latest_and_a_time_need() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     let client = server.client();
     let dir = TempDir::new().unwrap();
     let repository = dir.path().join("backups");
     client.put(b"/registry/pods/shop/web", b"old");
     let data_dir = server.data_dir();
     let flags = ["--schedule", "@every 8760h", "--data-dir", text(&data_dir)];
-    let agent = Agent::start_as(
+    let agent = BackupServerProcess::start_as(
         |command| {
             command.env("LIFEBOAT_TEST_READ_CHANGES_EVERY_S", "1");
         },
@@ -122,8 +122,9 @@ fn a_server_keeps_what_latest_and_a_time_need() {
         dir.path(),
         &flags,
     );
-    let log = || Repository::open(&repository).map(|repository| ChangeLog::of(&repository));
-    let logged = || Some(log().ok()?.stored().ok()?.last()?.name.to.main());
+    let log =
+        || Repository::open(&repository).map(|repository| ChangeLog::for_repository(&repository));
+    let logged = || Some(log().ok()?.list_segments().ok()?.last()?.name.to.main());
     let wait_for = |revision: i64| {
         wait_until("the change log", || (logged()? >= revision).then_some(()));
     };
@@ -179,23 +180,28 @@ fn a_server_keeps_what_latest_and_a_time_need() {
 }
 
 #[test]
-fn every_moment_after_the_first_backup_of_an_empty_etcd_can_be_restored() {
-    let Some(binaries) = require_usual() else {
+fn any_time_after_first_backup_of_empty_etcd_is_restorable() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     let dir = TempDir::new().unwrap();
     assert!(backup_once(&server, dir.path(), &[]).status.success());
     let first = server.client().put(b"key", b"first");
     server.client().put(b"key", b"second");
     let repository = Repository::open(dir.path()).unwrap();
     let empty = repository.entries().unwrap().remove(0);
-    let empty = empty.record().unwrap();
+    let empty = empty.metadata().unwrap();
     // The log is read for the first time an hour later.
     let minutes = (empty.started_at.as_second() - 1_800_000_000) / 60 + 60;
     let cluster_id = u64::from_str_radix(&empty.member.cluster_id, 16).unwrap();
     let later = server.snapshot("later.db", &[]);
-    read_log_of(&ChangeLog::of(&repository), cluster_id, &later, minutes);
+    read_log_of(
+        &ChangeLog::for_repository(&repository),
+        cluster_id,
+        &later,
+        minutes,
+    );
     let backups = ["--backup-path", text(dir.path())];
     let value_at = |flag: &str, moment: &str| {
         let flags = [&backups[..], &[flag, moment]].concat();
@@ -209,11 +215,11 @@ fn every_moment_after_the_first_backup_of_an_empty_etcd_can_be_restored() {
 }
 
 #[test]
-fn the_commands_for_any_moment_run_as_they_are_printed() {
-    let Some(binaries) = require_usual() else {
+fn point_in_time_runbook_commands_run_as_printed() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     server.client().put(b"key", b"value");
     let dir = TempDir::new().unwrap();
     let repository = dir.path().join("backups");

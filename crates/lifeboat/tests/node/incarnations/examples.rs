@@ -4,27 +4,27 @@
 //! is unknown. They never silently return the state of another incarnation. The steps and queries
 //! are defined in the `scenario` module.
 
-use crate::incarnations::scenario::{DAY, HOUR, Story};
+use crate::incarnations::scenario::{ClusterScenario, DAY, HOUR};
 use jiff::Timestamp;
 
 /// Builds a cluster that lost changes when etcdutl restored its first backup. At the returned time,
 /// `web` was `new`.
-fn restored_by_etcdutl(bump: Option<u32>) -> Option<(Story, Timestamp)> {
-    let mut story = Story::begin()?;
+fn restored_by_etcdutl(bump: Option<u32>) -> Option<(ClusterScenario, Timestamp)> {
+    let mut story = ClusterScenario::begin()?;
     story.put("web", "old");
     let first = story.back_up();
     story.later(HOUR);
     story.put("web", "new");
     story.put("shop", "open");
     story.back_up();
-    let before = story.truth.last_look();
+    let before = story.truth.last_observed_at();
     story.later(HOUR);
     story.restore_with_etcdutl(&first, bump);
     Some((story, before))
 }
 
 /// Writes until the new incarnation has passed the last revision of the previous one.
-fn pass_the_old_revision(story: &mut Story) {
+fn pass_the_old_revision(story: &mut ClusterScenario) {
     for number in 0..5 {
         story.put(&format!("later-{number}"), "of the new life");
     }
@@ -53,7 +53,7 @@ fn a_time_before_a_restore_by_etcdutl_is_restored_as_it_was() {
 }
 
 #[test]
-fn the_log_has_only_changes_that_really_were_after_a_restore_by_etcdutl() {
+fn history_shows_only_real_changes_after_etcdutl_restore() {
     let Some((mut story, _)) = restored_by_etcdutl(None) else {
         return;
     };
@@ -66,7 +66,7 @@ fn the_log_has_only_changes_that_really_were_after_a_restore_by_etcdutl() {
 
 #[test]
 fn what_happened_before_a_restore_is_still_known_after_it() {
-    let Some(mut story) = Story::begin() else {
+    let Some(mut story) = ClusterScenario::begin() else {
         return;
     };
     let first = story.back_up();
@@ -93,15 +93,15 @@ fn what_happened_before_a_restore_is_still_known_after_it() {
 }
 
 /// Builds a cluster that etcd-lifeboat restored with `flags`.
-fn restored_by_lifeboat(flags: &[&str]) -> Option<(Story, Timestamp)> {
-    let mut story = Story::begin()?;
+fn restored_by_lifeboat(flags: &[&str]) -> Option<(ClusterScenario, Timestamp)> {
+    let mut story = ClusterScenario::begin()?;
     story.put("web", "old");
     let first = story.back_up();
     story.later(HOUR);
     story.put("web", "new");
     story.put("shop", "open");
     story.back_up();
-    let before = story.truth.last_look();
+    let before = story.truth.last_observed_at();
     story.later(HOUR);
     story.restore_with_lifeboat(&[&[first.as_str()], flags].concat());
     pass_the_old_revision(&mut story);
@@ -127,7 +127,7 @@ fn a_time_before_our_own_restore_is_restored_as_it_was() {
 }
 
 #[test]
-fn objects_from_before_our_own_restore_with_the_old_token_are_shown_as_they_were() {
+fn get_shows_objects_from_before_a_restore_with_the_old_token() {
     let flags = ["--initial-cluster-token", "etcd-cluster"];
     let Some((mut story, before)) = restored_by_lifeboat(&flags) else {
         return;
@@ -138,7 +138,7 @@ fn objects_from_before_our_own_restore_with_the_old_token_are_shown_as_they_were
 
 #[test]
 fn get_and_restore_mean_the_same_revision_by_a_time() {
-    let Some(mut story) = Story::begin() else {
+    let Some(mut story) = ClusterScenario::begin() else {
         return;
     };
     story.put("web", "0");
@@ -161,7 +161,7 @@ fn get_and_restore_mean_the_same_revision_by_a_time() {
 }
 
 #[test]
-fn the_latest_backup_is_that_of_the_running_cluster_after_a_life_with_higher_revisions() {
+fn latest_ignores_previous_incarnation_with_higher_revisions() {
     let Some((mut story, _)) = restored_by_etcdutl(Some(1_000_000)) else {
         return;
     };
@@ -180,9 +180,8 @@ fn the_latest_backup_is_that_of_the_running_cluster_after_a_life_with_higher_rev
 }
 
 #[test]
-fn the_latest_backup_is_that_of_the_running_cluster_after_a_restore_from_before_a_higher_revision()
-{
-    let Some(mut story) = Story::begin() else {
+fn latest_follows_a_restore_from_before_a_revision_bump() {
+    let Some(mut story) = ClusterScenario::begin() else {
         return;
     };
     story.put("web", "first");
@@ -203,7 +202,7 @@ fn the_latest_backup_is_that_of_the_running_cluster_after_a_restore_from_before_
 }
 
 #[test]
-fn a_revision_that_two_lives_had_is_not_restored_in_silence() {
+fn revision_in_two_incarnations_is_not_restored_silently() {
     let Some((mut story, _)) = restored_by_etcdutl(None) else {
         return;
     };
@@ -216,7 +215,7 @@ fn a_revision_that_two_lives_had_is_not_restored_in_silence() {
 
 #[test]
 fn a_revision_that_an_emptied_etcd_had_again_is_not_restored_in_silence() {
-    let Some(mut story) = Story::begin() else {
+    let Some(mut story) = ClusterScenario::begin() else {
         return;
     };
     story.put("web", "old");
@@ -231,29 +230,29 @@ fn a_revision_that_an_emptied_etcd_had_again_is_not_restored_in_silence() {
 }
 
 #[test]
-fn a_new_cluster_with_as_many_changes_as_the_lost_one_is_told_apart_from_it() {
-    let Some(mut story) = Story::begin() else {
+fn new_cluster_at_the_same_revision_is_a_new_incarnation() {
+    let Some(mut story) = ClusterScenario::begin() else {
         return;
     };
     story.put("web", "of the lost cluster");
     story.back_up();
-    let before = story.truth.last_look();
+    let before = story.truth.last_observed_at();
     story.empty_etcd();
     story.put("web", "of the running cluster");
     story.back_up();
     story.ask_get(before);
-    story.ask_get(story.truth.last_look());
+    story.ask_get(story.truth.last_observed_at());
     story.end();
 }
 
 /// Builds a cluster that was emptied, then rewritten and compacted before its first backup. Also
 /// returns the last backup of the previous cluster.
-fn emptied_and_compacted() -> Option<(Story, Timestamp, String)> {
-    let mut story = Story::begin()?;
+fn emptied_and_compacted() -> Option<(ClusterScenario, Timestamp, String)> {
+    let mut story = ClusterScenario::begin()?;
     story.put("web", "old");
     story.put("shop", "open");
     let lost = story.back_up();
-    let before = story.truth.last_look();
+    let before = story.truth.last_observed_at();
     story.later(HOUR);
     story.empty_etcd();
     for number in 0..4 {
@@ -278,7 +277,7 @@ fn a_lost_cluster_is_known_after_all_old_keys_of_the_new_one_are_compacted() {
 }
 
 /// Takes more backups of the current incarnation than retention keeps.
-fn replace_all_backups(story: &mut Story) {
+fn replace_all_backups(story: &mut ClusterScenario) {
     for day in 0..4 {
         story.put("web", &format!("day {day}"));
         story.back_up_with(&["--type=RetentionNumber", "--max-number-of-backups=2"]);
@@ -287,7 +286,7 @@ fn replace_all_backups(story: &mut Story) {
 }
 
 #[test]
-fn the_last_backup_of_a_lost_cluster_stays_after_all_old_keys_of_the_new_one_are_compacted() {
+fn last_backup_of_lost_cluster_is_retained_after_compaction() {
     let Some((mut story, _, lost)) = emptied_and_compacted() else {
         return;
     };
@@ -297,8 +296,8 @@ fn the_last_backup_of_a_lost_cluster_stays_after_all_old_keys_of_the_new_one_are
 }
 
 /// Builds a cluster whose data directory was replaced with an old copy after a change and a backup.
-fn with_a_copy_put_back() -> Option<(Story, Timestamp, String)> {
-    let mut story = Story::begin()?;
+fn with_reverted_data_dir() -> Option<(ClusterScenario, Timestamp, String)> {
+    let mut story = ClusterScenario::begin()?;
     story.put("web", "old");
     story.back_up();
     let copy = story.copy_data_dir();
@@ -306,16 +305,16 @@ fn with_a_copy_put_back() -> Option<(Story, Timestamp, String)> {
     story.put("web", "new");
     story.put("shop", "open");
     let given_up = story.back_up();
-    let before = story.truth.last_look();
+    let before = story.truth.last_observed_at();
     story.later(HOUR);
-    story.put_copy_back(&copy);
+    story.revert_data_dir(&copy);
     pass_the_old_revision(&mut story);
     Some((story, before, given_up))
 }
 
 #[test]
-fn objects_from_before_an_old_data_directory_was_put_back_are_shown_as_they_were() {
-    let Some((mut story, before, _)) = with_a_copy_put_back() else {
+fn get_shows_objects_from_before_a_data_dir_revert() {
+    let Some((mut story, before, _)) = with_reverted_data_dir() else {
         return;
     };
     story.ask_get(before);
@@ -323,8 +322,8 @@ fn objects_from_before_an_old_data_directory_was_put_back_are_shown_as_they_were
 }
 
 #[test]
-fn a_time_before_an_old_data_directory_was_put_back_is_restored_as_it_was() {
-    let Some((mut story, before, _)) = with_a_copy_put_back() else {
+fn time_before_a_data_dir_revert_is_restorable() {
+    let Some((mut story, before, _)) = with_reverted_data_dir() else {
         return;
     };
     story.ask_restore_to(before);
@@ -333,8 +332,8 @@ fn a_time_before_an_old_data_directory_was_put_back_is_restored_as_it_was() {
 }
 
 #[test]
-fn the_last_backup_before_an_old_data_directory_was_put_back_stays() {
-    let Some((mut story, _, given_up)) = with_a_copy_put_back() else {
+fn last_backup_before_a_data_dir_revert_is_retained() {
+    let Some((mut story, _, given_up)) = with_reverted_data_dir() else {
         return;
     };
     replace_all_backups(&mut story);
@@ -343,15 +342,15 @@ fn the_last_backup_before_an_old_data_directory_was_put_back_stays() {
 }
 
 #[test]
-fn the_last_backup_before_an_old_data_directory_was_put_back_stays_after_a_compaction() {
-    let Some(mut story) = Story::begin() else {
+fn last_backup_before_a_data_dir_revert_survives_compaction() {
+    let Some(mut story) = ClusterScenario::begin() else {
         return;
     };
     story.put("web", "old");
     let copy = story.copy_data_dir();
     story.put("shop", "open");
     let given_up = story.back_up();
-    story.put_copy_back(&copy);
+    story.revert_data_dir(&copy);
     story.write_all_again();
     story.compact();
     replace_all_backups(&mut story);
@@ -361,7 +360,7 @@ fn the_last_backup_before_an_old_data_directory_was_put_back_stays_after_a_compa
 
 #[test]
 fn the_last_backup_before_a_restore_by_etcdutl_stays_after_a_compaction() {
-    let Some(mut story) = Story::begin() else {
+    let Some(mut story) = ClusterScenario::begin() else {
         return;
     };
     story.put("web", "old");
@@ -377,8 +376,8 @@ fn the_last_backup_before_a_restore_by_etcdutl_stays_after_a_compaction() {
 }
 
 #[test]
-fn the_latest_backup_is_that_of_a_new_cluster_after_one_with_higher_revisions() {
-    let Some(mut story) = Story::begin() else {
+fn latest_prefers_new_cluster_over_one_with_higher_revisions() {
+    let Some(mut story) = ClusterScenario::begin() else {
         return;
     };
     story.put("web", "first");
@@ -394,7 +393,7 @@ fn the_latest_backup_is_that_of_a_new_cluster_after_one_with_higher_revisions() 
 
 #[test]
 fn without_kubernetes_the_latest_backup_is_that_of_the_running_cluster() {
-    let Some(mut story) = Story::begin_without_kubernetes() else {
+    let Some(mut story) = ClusterScenario::begin_without_kubernetes() else {
         return;
     };
     story.put("web", "first");
@@ -412,7 +411,7 @@ fn without_kubernetes_the_latest_backup_is_that_of_the_running_cluster() {
 
 #[test]
 fn the_log_has_only_changes_that_really_were_after_etcd_was_emptied() {
-    let Some(mut story) = Story::begin() else {
+    let Some(mut story) = ClusterScenario::begin() else {
         return;
     };
     story.put("web", "old");
@@ -429,8 +428,8 @@ fn the_log_has_only_changes_that_really_were_after_etcd_was_emptied() {
 }
 
 #[test]
-fn the_times_that_the_list_names_can_be_restored_in_each_life() {
-    let Some(mut story) = Story::begin() else {
+fn recovery_windows_of_every_incarnation_are_restorable() {
+    let Some(mut story) = ClusterScenario::begin() else {
         return;
     };
     let mut first: Option<String> = None;
@@ -450,8 +449,8 @@ fn the_times_that_the_list_names_can_be_restored_in_each_life() {
 }
 
 #[test]
-fn the_newest_backups_of_two_former_lives_stay_for_thirteen_months() {
-    let Some(mut story) = Story::begin() else {
+fn last_backups_of_two_previous_clusters_are_retained_for_13_months() {
+    let Some(mut story) = ClusterScenario::begin() else {
         return;
     };
     let keep = ["--type=RetentionNumber", "--max-number-of-backups=2"];
@@ -462,7 +461,7 @@ fn the_newest_backups_of_two_former_lives_stay_for_thirteen_months() {
         story.later(HOUR);
         story.put("web", &format!("{life}, and later"));
         if life != "running" {
-            former.push((story.back_up_with(&keep), story.truth.last_look()));
+            former.push((story.back_up_with(&keep), story.truth.last_observed_at()));
             story.later(DAY);
             story.restore_with_etcdutl(&older, None);
         }
@@ -484,8 +483,8 @@ fn the_newest_backups_of_two_former_lives_stay_for_thirteen_months() {
 }
 
 #[test]
-fn the_last_backup_of_the_first_cluster_stays_after_two_restores_in_one_evening() {
-    let Some(mut story) = Story::begin() else {
+fn last_backup_of_first_cluster_survives_two_quick_restores() {
+    let Some(mut story) = ClusterScenario::begin() else {
         return;
     };
     story.put("web", "0");
@@ -513,8 +512,8 @@ fn the_last_backup_of_the_first_cluster_stays_after_two_restores_in_one_evening(
 }
 
 #[test]
-fn a_lost_cluster_comes_back_although_the_disk_has_damaged_its_last_backup() {
-    let Some(mut story) = Story::begin() else {
+fn lost_cluster_is_restorable_although_its_last_backup_is_corrupt() {
+    let Some(mut story) = ClusterScenario::begin() else {
         return;
     };
     story.put("web", "old");
@@ -538,8 +537,8 @@ fn a_lost_cluster_comes_back_although_the_disk_has_damaged_its_last_backup() {
 }
 
 #[test]
-fn a_former_cluster_is_forgotten_only_when_a_person_names_it() {
-    let Some(mut story) = Story::begin() else {
+fn previous_cluster_is_forgotten_only_on_request() {
+    let Some(mut story) = ClusterScenario::begin() else {
         return;
     };
     story.put("web", "old");

@@ -1,10 +1,10 @@
 //! Tests that the members of a cluster share one incarnation, although each has its own backups.
 
-use crate::incarnations::scenario::{HOUR, Story};
+use crate::incarnations::scenario::{ClusterScenario, HOUR};
 
 #[test]
-fn two_nodes_with_backups_of_their_own_know_one_life_although_one_is_behind() {
-    let Some(mut story) = Story::begin() else {
+fn lagging_node_stays_in_the_same_incarnation() {
+    let Some(mut story) = ClusterScenario::begin() else {
         return;
     };
     story.put("web", "1");
@@ -18,7 +18,7 @@ fn two_nodes_with_backups_of_their_own_know_one_life_although_one_is_behind() {
         story.back_up();
     }
     story.ask_restore_latest();
-    let ahead = story.truth.looks();
+    let ahead = story.truth.observation_times();
     story.on_other_node();
     for at in &ahead {
         story.ask_get(*at);
@@ -36,18 +36,18 @@ fn two_nodes_with_backups_of_their_own_know_one_life_although_one_is_behind() {
 }
 
 #[test]
-fn another_member_in_the_place_of_the_old_one_begins_no_new_life() {
-    let Some(mut story) = Story::begin() else {
+fn replacing_a_member_does_not_start_an_incarnation() {
+    let Some(mut story) = ClusterScenario::begin() else {
         return;
     };
     story.put("web", "old");
     story.back_up();
-    let before = story.truth.last_look();
+    let before = story.truth.last_observed_at();
     story.later(HOUR);
     story.replace_member();
     story.put("web", "new");
     story.back_up();
-    let now = story.truth.last_look();
+    let now = story.truth.last_observed_at();
     for (at, value) in [(before, "old"), (now, "new")] {
         let right = [("web".to_string(), value.to_string())].into();
         let shown = story.get_all(at);

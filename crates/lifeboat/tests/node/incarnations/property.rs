@@ -1,47 +1,49 @@
 //! Tests that in random histories with several incarnations, `get` and `restore` return the state
 //! that a real etcd had at the requested time, or report that it is unknown.
 
-use crate::incarnations::scenario::random::{NewLife, QUESTIONS, history, smallest, wrong_answers};
+use crate::incarnations::scenario::random::{
+    IncarnationStart, QUESTIONS, history, shrink_failure, wrong_answers,
+};
 
-fn assert_right(seed: u64, new_lives: &[NewLife]) {
+fn assert_right(seed: u64, new_lives: &[IncarnationStart]) {
     if let Some(wrong) = wrong_answers(&history(seed, new_lives), &QUESTIONS) {
         panic!("{wrong}");
     }
 }
 
 #[test]
-fn a_random_history_of_one_life_is_answered_as_it_was() {
+fn random_history_with_one_incarnation() {
     assert_right(1, &[]);
 }
 
 #[test]
-fn random_histories_with_emptied_etcds_are_answered_as_they_were() {
-    assert_right(1, &[NewLife::Emptied]);
+fn random_history_with_emptied_etcd() {
+    assert_right(1, &[IncarnationStart::Emptied]);
 }
 
 #[test]
-fn random_histories_with_restores_by_etcdutl_are_answered_as_they_were() {
-    assert_right(1, &[NewLife::Etcdutl]);
+fn random_history_with_etcdutl_restores() {
+    assert_right(1, &[IncarnationStart::Etcdutl]);
 }
 
 #[test]
-fn random_histories_with_restores_by_etcdutl_to_higher_revisions_are_answered_as_they_were() {
-    assert_right(1, &[NewLife::EtcdutlWithBump]);
+fn random_history_with_bumped_etcdutl_restores() {
+    assert_right(1, &[IncarnationStart::EtcdutlWithBump]);
 }
 
 #[test]
-fn random_histories_with_our_own_restores_are_answered_as_they_were() {
-    assert_right(1, &[NewLife::Lifeboat]);
+fn random_history_with_lifeboat_restores() {
+    assert_right(1, &[IncarnationStart::Lifeboat]);
 }
 
 #[test]
-fn random_histories_with_our_own_restores_of_any_moment_are_answered_as_they_were() {
-    assert_right(1, &[NewLife::LifeboatToTime]);
+fn random_history_with_point_in_time_restores() {
+    assert_right(1, &[IncarnationStart::LifeboatToTime]);
 }
 
 #[test]
-fn random_histories_with_old_data_directories_are_answered_as_they_were() {
-    assert_right(1, &[NewLife::CopyPutBack]);
+fn random_history_with_reverted_data_dirs() {
+    assert_right(1, &[IncarnationStart::CopyPutBack]);
 }
 
 #[test]
@@ -49,15 +51,16 @@ fn random_histories_with_old_data_directories_are_answered_as_they_were() {
 fn many_random_histories_are_answered_as_they_were() {
     let mut wrong_count = 0;
     for kind in [
-        NewLife::Emptied,
-        NewLife::Etcdutl,
-        NewLife::EtcdutlWithBump,
-        NewLife::Lifeboat,
-        NewLife::LifeboatToTime,
-        NewLife::CopyPutBack,
+        IncarnationStart::Emptied,
+        IncarnationStart::Etcdutl,
+        IncarnationStart::EtcdutlWithBump,
+        IncarnationStart::Lifeboat,
+        IncarnationStart::LifeboatToTime,
+        IncarnationStart::CopyPutBack,
     ] {
         for question in QUESTIONS {
-            let smallest = (1..=5).find_map(|seed| smallest(history(seed, &[kind]), question));
+            let smallest =
+                (1..=5).find_map(|seed| shrink_failure(history(seed, &[kind]), question));
             if let Some(smallest) = smallest {
                 println!("{kind:?} {question:?} {smallest}");
                 wrong_count += 1;

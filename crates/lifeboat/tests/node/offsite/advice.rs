@@ -1,14 +1,14 @@
 //! Tests that the off-site commands give complete information and usable advice.
 
-use crate::offsite::fixture::{HOUR, Stage};
+use crate::offsite::fixture::{HOUR, OffsiteFixture};
 use crate::support::node;
 use crate::support::node::{command, lifeboat, text, told};
-use policy::metadata::Record;
+use policy::metadata::BackupMetadata;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use tempfile::TempDir;
-use test_support::http_server::{HttpServer, answer};
-use test_support::object_stores::{BUCKET, PLAIN_BUCKET, S3};
+use test_support::http_server::{HttpServer, http_response};
+use test_support::object_stores::{BUCKET, PLAIN_BUCKET, TestS3Server};
 
 const MEMBERS: [&str; 3] = [
     "--name=m1",
@@ -17,7 +17,7 @@ const MEMBERS: [&str; 3] = [
 ];
 
 /// Restores on a machine without local backups. Returns whether it succeeded, and its output.
-fn restore(stage: &Stage, source: &str, more: &[&str]) -> (bool, String) {
+fn restore(stage: &OffsiteFixture, source: &str, more: &[&str]) -> (bool, String) {
     let (key, data_dir, none) = (stage.at("private"), stage.at("data"), stage.at("none"));
     std::fs::create_dir_all(&none).unwrap();
     let own = ["--offsite-key", &key, "--data-dir", &data_dir];
@@ -28,8 +28,8 @@ fn restore(stage: &Stage, source: &str, more: &[&str]) -> (bool, String) {
 }
 
 #[test]
-fn who_wants_a_moment_and_has_only_copies_is_sent_to_the_copy_before_it() {
-    let Some(mut stage) = Stage::set() else {
+fn point_in_time_restore_suggests_the_preceding_offsite_backup() {
+    let Some(mut stage) = OffsiteFixture::new() else {
         return;
     };
     stage.write(3);
@@ -71,7 +71,7 @@ fn probe_says_if_a_directory_is_on_the_disk_of_the_system() {
 #[test]
 fn probe_says_that_it_has_not_tried_to_change_the_bucket() {
     let dir = TempDir::new().unwrap();
-    let Some(store) = S3::start(dir.path()) else {
+    let Some(store) = TestS3Server::start(dir.path()) else {
         return;
     };
     let behind = store.address.clone();
@@ -79,12 +79,12 @@ fn probe_says_that_it_has_not_tried_to_change_the_bucket() {
     let line = HttpServer::start(move |request| {
         let body = request.body();
         match request.what.starts_with("DELETE") {
-            true => answer(403, ""),
-            false => request.pass_on(&behind, &body),
+            true => http_response(403, ""),
+            false => request.forward(&behind, &body),
         }
     });
     let mut probe = command(&["offsite", "probe", "s3://backups/etcd"]);
-    probe.envs(store.settings());
+    probe.envs(store.client_env());
     probe.env("AWS_ENDPOINT_URL", format!("http://{}", line.address));
     let said = told(&probe.output().unwrap());
     assert!(
@@ -100,15 +100,15 @@ fn probe_says_that_it_has_not_tried_to_change_the_bucket() {
 #[test]
 fn prune_says_that_a_bucket_with_versions_keeps_what_it_removes() {
     let dir = TempDir::new().unwrap();
-    let Some(store) = S3::start(dir.path()) else {
+    let Some(store) = TestS3Server::start(dir.path()) else {
         return;
     };
     for bucket in [BUCKET, PLAIN_BUCKET] {
         let old = "lifeboat1/h/manifest/0000000000000001/n-0000000000000001/20200102T000000Z/2020-01-01_000000-r7.age";
-        store.administer(&format!("PUT /{bucket}/{old}"), &[], "x");
+        store.admin_request(&format!("PUT /{bucket}/{old}"), &[], "x");
         let url = format!("s3://{bucket}");
         let mut prune = command(&["offsite", "prune", &url, "--forget", "--node=n"]);
-        let said = told(&prune.envs(store.settings()).output().unwrap());
+        let said = told(&prune.envs(store.client_env()).output().unwrap());
         assert!(said.contains("deleted 1 object "), "{said}");
         assert_eq!(
             said.contains("deleted objects continue to use space"),
@@ -120,20 +120,24 @@ fn prune_says_that_a_bucket_with_versions_keeps_what_it_removes() {
 
 #[test]
 fn a_snapshot_of_another_tool_can_have_any_characters_in_its_name() {
-    let Some(stage) = Stage::set() else { return };
-    let Some(store) = S3::start(stage.dir.path()) else {
+    let Some(stage) = OffsiteFixture::new() else {
         return;
     };
-    store.administer("PUT /backups/k%C3%B6ln/snap~1.db", &[], "no database");
+    let Some(store) = TestS3Server::start(stage.dir.path()) else {
+        return;
+    };
+    store.admin_request("PUT /backups/k%C3%B6ln/snap~1.db", &[], "no database");
     let mut verify = command(&["verify", "s3://backups/köln/snap~1.db"]);
     verify.current_dir(stage.dir.path());
-    let said = told(&verify.envs(store.settings()).output().unwrap());
+    let said = told(&verify.envs(store.client_env()).output().unwrap());
     assert!(said.contains("snap~1.db: NOT OK"), "{said}");
 }
 
 #[test]
-fn list_says_that_it_does_not_know_whether_a_copy_comes_back_and_knows_an_empty_manifest() {
-    let Some(stage) = Stage::set() else { return };
+fn list_reports_unknown_restorability_and_empty_manifests() {
+    let Some(stage) = OffsiteFixture::new() else {
+        return;
+    };
     stage.back_up();
     stage.copy();
     let list = || told(&stage.run(&["offsite", "list", &stage.url()]));
@@ -153,14 +157,15 @@ fn list_says_that_it_does_not_know_whether_a_copy_comes_back_and_knows_an_empty_
 }
 
 #[test]
-fn the_other_members_are_told_which_copy_the_first_one_has_taken_also_if_two_nodes_have_backed_up_in_one_second()
- {
-    let Some(stage) = Stage::set() else { return };
+fn restore_names_an_unambiguous_backup_for_the_other_members() {
+    let Some(stage) = OffsiteFixture::new() else {
+        return;
+    };
     stage.write(3);
     let name = stage.back_up();
     let record = stage.path("backups").join(&name).join("backup.json");
     for node in ["a", "b"] {
-        let mut of_node = Record::from_json(&std::fs::read(&record).unwrap()).unwrap();
+        let mut of_node = BackupMetadata::from_json(&std::fs::read(&record).unwrap()).unwrap();
         of_node.node = node.into();
         std::fs::write(&record, of_node.to_json().unwrap()).unwrap();
         stage.copy();
@@ -173,8 +178,10 @@ fn the_other_members_are_told_which_copy_the_first_one_has_taken_also_if_two_nod
 }
 
 #[test]
-fn a_key_that_opens_only_the_copies_of_a_retired_node_does_not_count_as_proven() {
-    let Some(stage) = Stage::set() else { return };
+fn key_for_a_retired_node_does_not_count_as_verified() {
+    let Some(stage) = OffsiteFixture::new() else {
+        return;
+    };
     let copy_as = |node: &str| {
         let backups = stage.path("backups");
         let backup = node::backup_command(&stage.server, &backups, &["--node-name", node]);
@@ -195,8 +202,8 @@ fn a_key_that_opens_only_the_copies_of_a_retired_node_does_not_count_as_proven()
 }
 
 #[test]
-fn a_revision_that_only_a_former_cluster_has_a_copy_of_does_not_bring_that_one_back_unasked() {
-    let Some(mut stage) = Stage::set() else {
+fn revision_of_a_previous_cluster_is_not_restored_implicitly() {
+    let Some(mut stage) = OffsiteFixture::new() else {
         return;
     };
     stage.create_cluster("first", "2026-05-03T10:00:00Z");
@@ -218,7 +225,7 @@ fn a_revision_that_only_a_former_cluster_has_a_copy_of_does_not_bring_that_one_b
 }
 
 /// Adds a manifest object for node `b` to `cluster`, or by default to the existing cluster.
-fn of_node_b(stage: &Stage, cluster: Option<&str>, name: &str) {
+fn add_node_b_manifest(stage: &OffsiteFixture, cluster: Option<&str>, name: &str) {
     let classes = stage.path("store/lifeboat1").read_dir().unwrap().flatten();
     let mut dirs = classes.map(|class| class.path().join("manifest"));
     let manifests = dirs.find(|dir| dir.exists()).unwrap();
@@ -238,14 +245,16 @@ fn of_node_b(stage: &Stage, cluster: Option<&str>, name: &str) {
 }
 
 #[test]
-fn a_restore_from_the_copy_of_one_node_begins_above_what_the_others_reached_after_a_restore() {
-    let Some(stage) = Stage::set() else { return };
+fn revision_bump_exceeds_the_revisions_of_other_nodes() {
+    let Some(stage) = OffsiteFixture::new() else {
+        return;
+    };
     stage.write(3);
     let backup = node::backup_command(&stage.server, &stage.path("backups"), &["--node-name=a"]);
     assert!(stage.output_of(backup).status.success());
     stage.copy();
-    of_node_b(&stage, None, "2020-01-01_000000-r3.age");
-    of_node_b(
+    add_node_b_manifest(&stage, None, "2020-01-01_000000-r3.age");
+    add_node_b_manifest(
         &stage,
         Some("0000000000000002"),
         "2020-01-02_000000-r1000000841.age",
@@ -261,8 +270,8 @@ fn a_restore_from_the_copy_of_one_node_begins_above_what_the_others_reached_afte
 }
 
 #[test]
-fn if_the_last_backup_of_a_lost_cluster_is_damaged_the_one_before_it_gets_the_copy_that_stays() {
-    let Some(mut stage) = Stage::set() else {
+fn earlier_backup_is_uploaded_if_last_of_lost_cluster_is_corrupt() {
+    let Some(mut stage) = OffsiteFixture::new() else {
         return;
     };
     stage.create_cluster("first", "2026-05-03T10:00:00Z");
@@ -302,8 +311,10 @@ fn if_the_last_backup_of_a_lost_cluster_is_damaged_the_one_before_it_gets_the_co
 }
 
 #[test]
-fn who_wants_the_latest_copy_learns_that_the_manifest_of_a_later_one_is_gone() {
-    let Some(stage) = Stage::set() else { return };
+fn fetch_latest_warns_about_a_missing_newer_manifest() {
+    let Some(stage) = OffsiteFixture::new() else {
+        return;
+    };
     let [first, second] = [(); 2].map(|()| {
         stage.write(1);
         let name = stage.back_up();
@@ -323,7 +334,7 @@ fn who_wants_the_latest_copy_learns_that_the_manifest_of_a_later_one_is_gone() {
     );
     assert!(!stage.fetch(&first).1.contains(&second));
     // Another node may have a more recent backup.
-    of_node_b(&stage, None, "2099-01-01_000000-r9.age.needs");
+    add_node_b_manifest(&stage, None, "2099-01-01_000000-r9.age.needs");
     assert!(
         stage
             .fetch("latest")
@@ -333,9 +344,11 @@ fn who_wants_the_latest_copy_learns_that_the_manifest_of_a_later_one_is_gone() {
 }
 
 #[test]
-fn fetch_says_if_it_cannot_look_for_higher_revisions_in_the_other_copies() {
-    let Some(stage) = Stage::set() else { return };
-    let Some(store) = S3::start(stage.dir.path()) else {
+fn fetch_warns_if_it_cannot_check_for_higher_revisions() {
+    let Some(stage) = OffsiteFixture::new() else {
+        return;
+    };
+    let Some(store) = TestS3Server::start(stage.dir.path()) else {
         return;
     };
     stage.write(1);
@@ -349,7 +362,7 @@ fn fetch_says_if_it_cannot_look_for_higher_revisions_in_the_other_copies() {
     let mut copy = command(&["offsite", "copy", url, "--recipients", &public]);
     copy.arg("--backup-path").arg(&backups);
     assert!(
-        copy.envs(store.settings())
+        copy.envs(store.client_env())
             .output()
             .unwrap()
             .status
@@ -360,18 +373,21 @@ fn fetch_says_if_it_cannot_look_for_higher_revisions_in_the_other_copies() {
     let line = HttpServer::start(move |request| {
         let body = request.body();
         match request.what.contains("delimiter=") {
-            true => answer(403, ""),
-            false => request.pass_on(&behind, &body),
+            true => http_response(403, ""),
+            false => request.forward(&behind, &body),
         }
     });
     let name = node::names(&backups, "backup").remove(0);
     let record = std::fs::read(backups.join(name).join("backup.json")).unwrap();
-    let cluster = Record::from_json(&record).unwrap().member.cluster_id;
+    let cluster = BackupMetadata::from_json(&record)
+        .unwrap()
+        .member
+        .cluster_id;
     for (address, is_warned) in [(&store.address, false), (&line.address, true)] {
         let to = TempDir::new().unwrap();
         let mut fetch = command(&["offsite", "fetch", url, "latest", "--cluster", &cluster]);
         fetch.args(["--key", &stage.at("private"), "--to", text(to.path())]);
-        fetch.envs(store.settings());
+        fetch.envs(store.client_env());
         fetch.env("AWS_ENDPOINT_URL", format!("http://{address}"));
         let output = fetch.output().unwrap();
         let said = told(&output);
@@ -381,8 +397,10 @@ fn fetch_says_if_it_cannot_look_for_higher_revisions_in_the_other_copies() {
 }
 
 #[test]
-fn a_copy_that_does_not_fit_beside_the_data_directory_can_come_to_another_disk() {
-    let Some(stage) = Stage::set() else { return };
+fn restore_suggests_fetch_if_the_download_does_not_fit() {
+    let Some(stage) = OffsiteFixture::new() else {
+        return;
+    };
     let Some(disk) = node::SmallDisk::mount(stage.dir.path(), 1) else {
         return;
     };

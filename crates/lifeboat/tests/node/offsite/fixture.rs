@@ -7,21 +7,21 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::SystemTime;
 use tempfile::TempDir;
-use test_support::etcd_binaries::{Binaries, require_usual};
-use test_support::etcd_server::Server;
+use test_support::etcd_binaries::{EtcdInstallation, require_default};
+use test_support::etcd_server::TestEtcd;
 
 pub(crate) const HOUR: i64 = 3600;
 
-pub(crate) struct Stage {
-    pub(crate) binaries: Binaries,
-    pub(crate) server: Server,
+pub(crate) struct OffsiteFixture {
+    pub(crate) binaries: EtcdInstallation,
+    pub(crate) server: TestEtcd,
     pub(crate) clock: Clock,
     pub(crate) dir: TempDir,
 }
 
-impl Stage {
-    pub(crate) fn set() -> Option<Stage> {
-        let binaries = require_usual()?;
+impl OffsiteFixture {
+    pub(crate) fn new() -> Option<OffsiteFixture> {
+        let binaries = require_default()?;
         let dir = TempDir::new().unwrap();
         let mut clock = Clock::new(dir.path())?;
         // The first upload of a day is retained longer, so avoid midnight in the first hours of a
@@ -30,8 +30,8 @@ impl Stage {
         if hour >= 18 {
             clock.move_by((24 - hour) * HOUR);
         }
-        let stage = Stage {
-            server: Server::start(&binaries),
+        let stage = OffsiteFixture {
+            server: TestEtcd::start(&binaries),
             clock,
             binaries,
             dir,
@@ -129,7 +129,7 @@ impl Stage {
     pub(crate) fn build_again(&mut self) {
         self.server.stop();
         std::fs::remove_dir_all(self.server.data_dir()).unwrap();
-        self.server.start_again(&self.binaries);
+        self.server.restart(&self.binaries);
     }
 
     /// Each site has its own data and backups.
@@ -142,7 +142,7 @@ impl Stage {
             std::fs::rename(&dir, &other).unwrap();
             let _ = std::fs::rename(&kept, &dir);
         }
-        self.server.start_again(&self.binaries);
+        self.server.restart(&self.binaries);
     }
 
     /// Replaces the cluster with a nearly empty one. Returns the last backup of the old cluster,

@@ -3,7 +3,8 @@
 use crate::support::node;
 use crate::support::node::clock::Clock;
 use crate::support::node::{
-    Agent, backup_command, backup_once, command, lifeboat, signal, text, told, wait_until,
+    BackupServerProcess, backup_command, backup_once, command, lifeboat, signal, text, told,
+    wait_until,
 };
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -11,10 +12,10 @@ use std::process::Output;
 use std::sync::{Arc, OnceLock, mpsc};
 use std::time::Duration;
 use tempfile::TempDir;
-use test_support::etcd_binaries::require_usual;
-use test_support::etcd_server::{Options, Server};
+use test_support::etcd_binaries::require_default;
+use test_support::etcd_server::{TestEtcd, TestEtcdOptions};
 use test_support::http_server::HttpServer;
-use test_support::object_stores::S3;
+use test_support::object_stores::TestS3Server;
 
 fn files(dir: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
@@ -34,18 +35,18 @@ fn packs(dir: &Path) -> Vec<PathBuf> {
 }
 
 /// A node that uploads its backups to a directory.
-struct Place {
-    server: Server,
+struct UploadingNode {
+    server: TestEtcd,
     dir: TempDir,
     url: String,
 }
 
-impl Place {
-    fn set() -> Option<Place> {
-        let server = Server::start(&require_usual()?);
+impl UploadingNode {
+    fn new() -> Option<UploadingNode> {
+        let server = TestEtcd::start(&require_default()?);
         let dir = TempDir::new().unwrap();
         let url = format!("file://{}", text(&dir.path().join("store")));
-        let place = Place { server, dir, url };
+        let place = UploadingNode { server, dir, url };
         std::fs::create_dir(place.at("store")).unwrap();
         std::fs::create_dir(place.at("to")).unwrap();
         for name in ["private", "other"] {
@@ -107,8 +108,10 @@ impl Place {
 }
 
 #[test]
-fn the_latest_copy_is_the_newest_one_that_comes_back_and_the_list_marks_the_others() {
-    let Some(place) = Place::set() else { return };
+fn latest_skips_unrestorable_backups_and_list_marks_them() {
+    let Some(place) = UploadingNode::new() else {
+        return;
+    };
     let said = place.copy("first", "private");
     assert!(said.contains("on this node's own disk"), "{said}");
     let store = PathBuf::from(place.at("store"));
@@ -139,8 +142,10 @@ fn the_latest_copy_is_the_newest_one_that_comes_back_and_the_list_marks_the_othe
 }
 
 #[test]
-fn what_the_disk_has_damaged_does_not_become_a_copy() {
-    let Some(place) = Place::set() else { return };
+fn corrupt_backup_is_not_uploaded() {
+    let Some(place) = UploadingNode::new() else {
+        return;
+    };
     place.back_up("value");
     let [names, _] = place.names();
     let name = &names[0];
@@ -164,8 +169,10 @@ fn what_the_disk_has_damaged_does_not_become_a_copy() {
 }
 
 #[test]
-fn an_older_backup_is_copied_if_the_disk_has_damaged_the_newest_one() {
-    let Some(place) = Place::set() else { return };
+fn older_backup_is_uploaded_if_the_newest_is_corrupt() {
+    let Some(place) = UploadingNode::new() else {
+        return;
+    };
     place.back_up("first");
     place.back_up("second");
     let [names, _] = place.names();
@@ -191,8 +198,10 @@ fn an_older_backup_is_copied_if_the_disk_has_damaged_the_newest_one() {
 }
 
 #[test]
-fn a_copy_that_somebody_wrongly_calls_damaged_is_listed_as_whole() {
-    let Some(place) = Place::set() else { return };
+fn backup_wrongly_marked_corrupt_is_listed_as_intact() {
+    let Some(place) = UploadingNode::new() else {
+        return;
+    };
     place.copy("first", "private");
     let pack = packs(&PathBuf::from(place.at("store"))).remove(0);
     std::fs::write(format!("{}.damaged", text(&pack)), "a bad cable").unwrap();
@@ -205,8 +214,10 @@ fn a_copy_that_somebody_wrongly_calls_damaged_is_listed_as_whole() {
 }
 
 #[test]
-fn the_latest_copy_is_one_that_the_given_key_opens() {
-    let Some(place) = Place::set() else { return };
+fn latest_skips_backups_encrypted_for_another_key() {
+    let Some(place) = UploadingNode::new() else {
+        return;
+    };
     place.copy("first", "private");
     place.copy("second", "other");
     let said = place.fetch_latest();
@@ -216,8 +227,10 @@ fn the_latest_copy_is_one_that_the_given_key_opens() {
 }
 
 #[test]
-fn an_old_key_opens_the_newest_copy_that_was_made_for_it() {
-    let Some(place) = Place::set() else { return };
+fn old_key_fetches_the_newest_backup_encrypted_for_it() {
+    let Some(place) = UploadingNode::new() else {
+        return;
+    };
     place.copy("first", "private");
     place.copy("second", "private");
     // The key is replaced before the next backup.
@@ -231,8 +244,10 @@ fn an_old_key_opens_the_newest_copy_that_was_made_for_it() {
 }
 
 #[test]
-fn who_wants_the_copy_of_a_node_that_died_early_learns_of_a_newer_one() {
-    let Some(place) = Place::set() else { return };
+fn fetch_by_node_mentions_a_newer_backup_of_another_node() {
+    let Some(place) = UploadingNode::new() else {
+        return;
+    };
     place.copy("first", "private");
     let [names, _] = place.names();
     let manifest = |path: &PathBuf| text(path).contains(&format!("{}-r", names[0]));
@@ -262,14 +277,16 @@ fn who_wants_the_copy_of_a_node_that_died_early_learns_of_a_newer_one() {
 }
 
 #[test]
-fn nobody_gets_the_copy_of_a_member_without_a_quorum_unwarned() {
-    let Some(place) = Place::set() else { return };
-    let binaries = require_usual().unwrap();
-    let mut members = Server::start_cluster(&binaries, &Options::default(), 3);
+fn fetch_warns_about_a_backup_taken_without_quorum() {
+    let Some(place) = UploadingNode::new() else {
+        return;
+    };
+    let binaries = require_default().unwrap();
+    let mut members = TestEtcd::start_cluster(&binaries, &TestEtcdOptions::default(), 3);
     let Some(mut clock) = Clock::new(place.dir.path()) else {
         return;
     };
-    let mut back_up = |member: &Server, node: &str, later_s| {
+    let mut back_up = |member: &TestEtcd, node: &str, later_s| {
         let backups = place.at(node);
         let mut backup = backup_command(member, Path::new(&backups), &["--node-name", node]);
         clock.move_by(later_s);
@@ -288,7 +305,7 @@ fn nobody_gets_the_copy_of_a_member_without_a_quorum_unwarned() {
     members[1].crash();
     // By its name, this one is the last backup.
     let behind = back_up(&members[2], "cut-off", 3600);
-    members[0].start_again(&binaries);
+    members[0].restart(&binaries);
     members[0].etcdctl_ok(&["put", "key", "2", "--command-timeout=30s"]);
     let well = back_up(&members[0], "well", -300);
     let listed = place.run(&["list"]);
@@ -316,8 +333,10 @@ fn nobody_gets_the_copy_of_a_member_without_a_quorum_unwarned() {
 }
 
 #[test]
-fn a_manifest_that_a_person_has_found_damaged_is_not_offered_any_more() {
-    let Some(place) = Place::set() else { return };
+fn manifest_that_failed_verification_is_marked_not_restorable() {
+    let Some(place) = UploadingNode::new() else {
+        return;
+    };
     place.copy("first", "private");
     let manifests = files(&PathBuf::from(place.at("store/lifeboat1/m/manifest")));
     let manifest = manifests.iter().find(|path| text(path).ends_with(".age"));
@@ -350,8 +369,10 @@ fn keygen_keeps_a_key_that_exists_and_prints_its_public_key_again() {
 }
 
 #[test]
-fn a_new_key_is_not_proven_by_what_proved_the_old_one() {
-    let Some(place) = Place::set() else { return };
+fn new_key_does_not_inherit_verification_of_the_old_key() {
+    let Some(place) = UploadingNode::new() else {
+        return;
+    };
     place.copy("first", "private");
     place.run(&["verify", "--key", &place.at("private")]);
     let decrypted = |key: &str| {
@@ -369,7 +390,8 @@ fn a_new_key_is_not_proven_by_what_proved_the_old_one() {
         let (backups, logs) = (place.at("backups"), place.at(&format!("{key}-logs")));
         std::fs::create_dir(&logs).unwrap();
         let logs = Path::new(&logs);
-        let agent = Agent::start_logging_in(&place.server, Path::new(&backups), logs, &flags);
+        let agent =
+            BackupServerProcess::start_logging_in(&place.server, Path::new(&backups), logs, &flags);
         wait_until("a copy", || {
             let (_, metrics) = agent.get("/metrics");
             let value = |name: &str| {
@@ -388,8 +410,10 @@ fn a_new_key_is_not_proven_by_what_proved_the_old_one() {
 }
 
 #[test]
-fn a_copy_that_comes_back_among_the_backups_of_a_node_stays_there() {
-    let Some(place) = Place::set() else { return };
+fn downloaded_backup_survives_local_retention() {
+    let Some(place) = UploadingNode::new() else {
+        return;
+    };
     for value in ["first", "second", "third"] {
         place.copy(value, "private");
     }
@@ -405,9 +429,11 @@ fn a_copy_that_comes_back_among_the_backups_of_a_node_stays_there() {
 }
 
 #[test]
-fn a_person_who_stops_a_fetch_finds_nothing_of_the_database_on_the_disk() {
-    let Some(place) = Place::set() else { return };
-    let Some(store) = S3::start(place.dir.path()) else {
+fn interrupted_fetch_leaves_no_files() {
+    let Some(place) = UploadingNode::new() else {
+        return;
+    };
+    let Some(store) = TestS3Server::start(place.dir.path()) else {
         return;
     };
     place.back_up("value");
@@ -415,7 +441,7 @@ fn a_person_who_stops_a_fetch_finds_nothing_of_the_database_on_the_disk() {
     let url = "s3://backups/etcd";
     let flags = ["--recipients", &key, "--backup-path", &backups];
     let mut copy = command(&[&["offsite", "copy", url], &flags[..]].concat());
-    let copied = copy.envs(store.settings()).output().unwrap();
+    let copied = copy.envs(store.client_env()).output().unwrap();
     assert!(copied.status.success(), "{}", told(&copied));
     let behind = store.address.clone();
     let (asked, is_asked) = mpsc::channel();
@@ -428,13 +454,13 @@ fn a_person_who_stops_a_fetch_finds_nothing_of_the_database_on_the_disk() {
             std::thread::sleep(Duration::from_millis(500));
         }
         let body = request.body();
-        request.pass_on(&behind, &body)
+        request.forward(&behind, &body)
     });
     let (key, to) = (place.at("private"), place.at("to"));
     let mut fetch = command(&[
         "offsite", "fetch", url, "latest", "--key", &key, "--to", &to,
     ]);
-    fetch.envs(store.settings());
+    fetch.envs(store.client_env());
     fetch.env("AWS_ENDPOINT_URL", format!("http://{}", slow.address));
     let mut fetching = fetch.spawn().unwrap();
     is_asked.recv_timeout(Duration::from_secs(60)).unwrap();
@@ -446,8 +472,10 @@ fn a_person_who_stops_a_fetch_finds_nothing_of_the_database_on_the_disk() {
 }
 
 #[test]
-fn another_copy_stays_for_a_year_in_place_of_one_whose_manifest_the_store_has_damaged() {
-    let Some(place) = Place::set() else { return };
+fn next_upload_replaces_a_corrupt_long_term_backup() {
+    let Some(place) = UploadingNode::new() else {
+        return;
+    };
     let listed = || {
         let listed = place.run(&["list", "--output", "json"]);
         let listed: serde_json::Value = serde_json::from_str(&listed).unwrap();

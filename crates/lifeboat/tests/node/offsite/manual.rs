@@ -5,8 +5,8 @@ use serde_json::Value;
 use std::path::Path;
 use std::process::Command;
 use tempfile::TempDir;
-use test_support::etcd_binaries::require_usual;
-use test_support::etcd_server::Server;
+use test_support::etcd_binaries::require_default;
+use test_support::etcd_server::TestEtcd;
 
 /// These start from an empty destination.
 const STORAGE_GUIDES: [&str; 4] = ["how-to/s3", "how-to/azure", "how-to/gcs", "how-to/nfs"];
@@ -119,10 +119,10 @@ impl<'a> Machine<'a> {
 
 #[test]
 fn the_commands_in_the_offsite_guides_work_as_written() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     server.client().put(b"key", b"value");
     let dir = TempDir::new().unwrap();
     let backup_dir = dir.path().join("backups");

@@ -6,25 +6,25 @@ use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use tempfile::TempDir;
-use test_support::etcd_binaries::require_usual;
-use test_support::etcd_server::Server;
-use test_support::faulty_disk::{FaultyDisk, Filesystem};
-use test_support::object_stores::S3;
+use test_support::etcd_binaries::require_default;
+use test_support::etcd_server::TestEtcd;
+use test_support::faulty_disk::{FaultyDisk, FaultyDiskFormat};
+use test_support::object_stores::TestS3Server;
 use test_support::private_network::PrivateNetwork;
 
 /// Plaintext that must never appear in the store.
 const SECRET: &[u8] = b"the-password-of-the-database";
 
-struct Stage {
-    server: Server,
+struct RoundTripFixture {
+    server: TestEtcd,
     dir: TempDir,
 }
 
-impl Stage {
-    fn set() -> Option<Stage> {
-        let server = Server::start(&require_usual()?);
+impl RoundTripFixture {
+    fn new() -> Option<RoundTripFixture> {
+        let server = TestEtcd::start(&require_default()?);
         let dir = TempDir::new().unwrap();
-        let stage = Stage { server, dir };
+        let stage = RoundTripFixture { server, dir };
         std::fs::create_dir(stage.path("store")).unwrap();
         let keys = lifeboat(&["offsite", "keygen", &stage.at("private")]);
         assert!(keys.status.success(), "{}", told(&keys));
@@ -117,7 +117,7 @@ impl Stage {
     }
 
     /// Asserts that every listed backup downloads and matches the local one.
-    fn assert_all_come_back(&self, when: &str) {
+    fn assert_all_downloadable(&self, when: &str) {
         for name in self.copies() {
             let (to, output) = self.fetch(&name, &[]);
             assert!(output.status.success(), "{when}: {}", told(&output));
@@ -149,9 +149,11 @@ impl Stage {
 }
 
 #[test]
-fn copies_go_to_an_object_store_and_come_back_with_the_key_alone() {
-    let Some(stage) = Stage::set() else { return };
-    let Some(store) = S3::start(stage.dir.path()) else {
+fn s3_round_trip_needs_only_the_key() {
+    let Some(stage) = RoundTripFixture::new() else {
+        return;
+    };
+    let Some(store) = TestS3Server::start(stage.dir.path()) else {
         return;
     };
     let (public, private, backups) = (stage.at("public"), stage.at("private"), stage.at("backups"));
@@ -159,7 +161,7 @@ fn copies_go_to_an_object_store_and_come_back_with_the_key_alone() {
     let url = "s3://backups/köln/~etcd";
     let run = |args: &[&str]| {
         let mut command = command(args);
-        command.envs(store.settings()).output().unwrap()
+        command.envs(store.client_env()).output().unwrap()
     };
     let offsite = |args: &[&str]| {
         let output = run(&[&["offsite"], args].concat());
@@ -202,7 +204,7 @@ fn copies_go_to_an_object_store_and_come_back_with_the_key_alone() {
     assert!(!told(&missing).contains("geheim"), "{}", told(&missing));
     // As Kubernetes mounts a Secret.
     let secret = TempDir::new().unwrap();
-    for (name, value) in store.settings() {
+    for (name, value) in store.client_env() {
         std::fs::write(secret.path().join(name), value).unwrap();
     }
     let listed = lifeboat(&["offsite", "list", url, "--credentials", text(secret.path())]);
@@ -215,8 +217,10 @@ fn record(repository: &Path, name: &str) -> Value {
 }
 
 #[test]
-fn a_copy_comes_back_as_a_backup_that_can_be_restored_and_the_next_one_sends_only_what_changed() {
-    let Some(stage) = Stage::set() else { return };
+fn download_is_restorable_and_uploads_are_incremental() {
+    let Some(stage) = RoundTripFixture::new() else {
+        return;
+    };
     let first = stage.copy();
     stage.change(3..5);
     stage.back_up();
@@ -225,7 +229,7 @@ fn a_copy_comes_back_as_a_backup_that_can_be_restored_and_the_next_one_sends_onl
     assert!(sent(&second) < sent(&first) / 3, "{first} {second}");
     assert_eq!(stage.copy()["existed"], true);
     assert_eq!(stage.copies().len(), 2);
-    stage.assert_all_come_back("both");
+    stage.assert_all_downloadable("both");
     let (to, _) = stage.fetch("latest", &[]);
     let name = second["name"].as_str().unwrap();
     let restored = lifeboat(&[
@@ -240,8 +244,10 @@ fn a_copy_comes_back_as_a_backup_that_can_be_restored_and_the_next_one_sends_onl
 }
 
 #[test]
-fn what_happened_on_a_lost_node_comes_back_with_its_copy() {
-    let Some(stage) = Stage::set() else { return };
+fn download_includes_the_logbook_of_the_lost_node() {
+    let Some(stage) = RoundTripFixture::new() else {
+        return;
+    };
     stage.copy();
     stage.back_up();
     let name = stage.copy()["name"].as_str().unwrap().to_string();
@@ -258,8 +264,10 @@ fn what_happened_on_a_lost_node_comes_back_with_its_copy() {
 }
 
 #[test]
-fn commands_take_a_copy_wherever_they_take_a_backup_and_leave_nothing_behind() {
-    let Some(stage) = Stage::set() else { return };
+fn commands_accept_offsite_urls_and_leave_no_files() {
+    let Some(stage) = RoundTripFixture::new() else {
+        return;
+    };
     stage.copy();
     let here = stage.path("here");
     std::fs::create_dir(&here).unwrap();
@@ -286,8 +294,10 @@ fn commands_take_a_copy_wherever_they_take_a_backup_and_leave_nothing_behind() {
 }
 
 #[test]
-fn a_restore_of_the_cluster_finds_the_copy_that_its_plan_has_brought_but_takes_no_other_backup() {
-    let Some(stage) = Stage::set() else { return };
+fn cluster_restore_reuses_its_download_but_no_other_backup() {
+    let Some(stage) = RoundTripFixture::new() else {
+        return;
+    };
     let Some(network) = PrivateNetwork::create() else {
         return;
     };
@@ -324,7 +334,9 @@ fn a_restore_of_the_cluster_finds_the_copy_that_its_plan_has_brought_but_takes_n
 
 #[test]
 fn a_snapshot_that_another_tool_has_left_is_read_from_where_it_is() {
-    let Some(stage) = Stage::set() else { return };
+    let Some(stage) = RoundTripFixture::new() else {
+        return;
+    };
     let snapshot = stage.server.snapshot("etcd-snapshot-node-1", &[]);
     std::fs::copy(&snapshot, stage.path("store/etcd-snapshot-node-1")).unwrap();
     let url = format!("{}/etcd-snapshot-node-1", stage.url());
@@ -336,7 +348,9 @@ fn a_snapshot_that_another_tool_has_left_is_read_from_where_it_is() {
 
 #[test]
 fn nothing_in_the_store_can_be_read_without_the_key() {
-    let Some(stage) = Stage::set() else { return };
+    let Some(stage) = RoundTripFixture::new() else {
+        return;
+    };
     stage.copy();
     assert!(!stage.packs().is_empty());
     for object in stage.objects() {
@@ -357,8 +371,10 @@ fn nothing_in_the_store_can_be_read_without_the_key() {
 }
 
 #[test]
-fn a_copy_that_is_killed_at_any_step_leaves_only_whole_copies_and_the_next_one_goes_on() {
-    let Some(stage) = Stage::set() else { return };
+fn killed_upload_leaves_only_intact_backups() {
+    let Some(stage) = RoundTripFixture::new() else {
+        return;
+    };
     for step in 1.. {
         if step % 7 == 0 {
             stage.change(step..step + 2);
@@ -372,7 +388,7 @@ fn a_copy_that_is_killed_at_any_step_leaves_only_whole_copies_and_the_next_one_g
         let survived = output.status.code().is_some();
         if step % 7 == 6 || survived {
             stage.copy();
-            stage.assert_all_come_back(&format!("killed at step {step}"));
+            stage.assert_all_downloadable(&format!("killed at step {step}"));
         }
         if survived {
             assert!(step > 10, "{}", told(&output));
@@ -382,8 +398,10 @@ fn a_copy_that_is_killed_at_any_step_leaves_only_whole_copies_and_the_next_one_g
 }
 
 #[test]
-fn a_full_or_failing_disk_gives_a_clear_error_and_no_wrong_copy() {
-    let Some(stage) = Stage::set() else { return };
+fn disk_errors_are_reported_and_corrupt_no_upload() {
+    let Some(stage) = RoundTripFixture::new() else {
+        return;
+    };
     for fault in ["ENOSPC", "EIO"] {
         for step in 1.. {
             let output = stage
@@ -400,18 +418,20 @@ fn a_full_or_failing_disk_gives_a_clear_error_and_no_wrong_copy() {
                 "{told}"
             );
         }
-        stage.assert_all_come_back(fault);
+        stage.assert_all_downloadable(fault);
         stage.change(0..2);
         stage.back_up();
     }
 }
 
 #[test]
-fn a_full_or_read_only_disk_is_named_and_the_copy_is_made_when_that_has_ended() {
-    let Some(disk) = FaultyDisk::mount(Filesystem::Ext4, 64) else {
+fn upload_reports_full_or_read_only_disk_and_then_recovers() {
+    let Some(disk) = FaultyDisk::mount(FaultyDiskFormat::Ext4, 64) else {
         return;
     };
-    let Some(stage) = Stage::set() else { return };
+    let Some(stage) = RoundTripFixture::new() else {
+        return;
+    };
     let url = format!("file://{}", text(disk.path()));
     let (public, backups) = (stage.at("public"), stage.at("backups"));
     let copy = || {
@@ -442,8 +462,10 @@ fn a_full_or_read_only_disk_is_named_and_the_copy_is_made_when_that_has_ended() 
 }
 
 #[test]
-fn what_the_store_has_lost_is_sent_again_and_what_it_has_damaged_is_named() {
-    let Some(stage) = Stage::set() else { return };
+fn corrupt_packs_are_reported_and_lost_data_is_uploaded_again() {
+    let Some(stage) = RoundTripFixture::new() else {
+        return;
+    };
     stage.copy();
     let pack = stage.packs().pop().unwrap();
     let whole = std::fs::read(&pack).unwrap();
@@ -466,8 +488,10 @@ fn what_the_store_has_lost_is_sent_again_and_what_it_has_damaged_is_named() {
 }
 
 #[test]
-fn a_person_proves_that_the_key_works_and_that_copies_are_whole_without_a_disk() {
-    let Some(stage) = Stage::set() else { return };
+fn offsite_verify_checks_the_key_and_integrity() {
+    let Some(stage) = RoundTripFixture::new() else {
+        return;
+    };
     stage.copy();
     stage.change(0..1);
     stage.back_up();
@@ -497,8 +521,10 @@ fn a_person_proves_that_the_key_works_and_that_copies_are_whole_without_a_disk()
 }
 
 #[test]
-fn a_store_that_was_emptied_gets_a_whole_copy_again() {
-    let Some(stage) = Stage::set() else { return };
+fn emptied_store_gets_a_full_upload() {
+    let Some(stage) = RoundTripFixture::new() else {
+        return;
+    };
     // Several packs, so that their numbers could be used again.
     fill_with_noise(&stage.server, 10);
     stage.back_up();
@@ -507,17 +533,19 @@ fn a_store_that_was_emptied_gets_a_whole_copy_again() {
     std::fs::remove_dir_all(stage.path("store")).unwrap();
     std::fs::create_dir(stage.path("store")).unwrap();
     assert_eq!(stage.copy()["existed"], false);
-    stage.assert_all_come_back("the same backup");
+    stage.assert_all_downloadable("the same backup");
     std::fs::remove_dir_all(stage.path("store/lifeboat1")).unwrap();
     stage.change(0..100);
     stage.back_up();
     stage.copy();
-    stage.assert_all_come_back("another backup");
+    stage.assert_all_downloadable("another backup");
 }
 
 #[test]
-fn a_copy_for_new_keys_comes_back_with_them_though_an_older_one_is_for_others() {
-    let Some(stage) = Stage::set() else { return };
+fn backup_is_uploaded_again_for_new_recipients() {
+    let Some(stage) = RoundTripFixture::new() else {
+        return;
+    };
     stage.copy();
     let keys = lifeboat(&["offsite", "keygen", &stage.at("second")]);
     std::fs::write(stage.path("public"), keys.stdout).unwrap();
@@ -531,7 +559,7 @@ fn a_copy_for_new_keys_comes_back_with_them_though_an_older_one_is_for_others() 
 }
 
 #[test]
-fn a_copy_that_the_first_version_of_the_format_has_comes_back() {
+fn first_offsite_format_can_be_downloaded() {
     let sample = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released/offsite-1");
     let url = format!("file://{}", text(&sample.join("store")));
     let to = TempDir::new().unwrap();
@@ -546,8 +574,10 @@ fn a_copy_that_the_first_version_of_the_format_has_comes_back() {
 }
 
 #[test]
-fn two_machines_with_one_state_both_have_whole_copies() {
-    let Some(stage) = Stage::set() else { return };
+fn cloned_machines_both_upload_intact_backups() {
+    let Some(stage) = RoundTripFixture::new() else {
+        return;
+    };
     stage.copy();
     let clone = |from: &str, to: &str| {
         let _ = std::fs::remove_dir_all(stage.path(to));
@@ -576,8 +606,10 @@ fn two_machines_with_one_state_both_have_whole_copies() {
 }
 
 #[test]
-fn a_copy_under_another_name_or_of_another_node_is_refused() {
-    let Some(stage) = Stage::set() else { return };
+fn renamed_manifest_or_wrong_signer_is_refused() {
+    let Some(stage) = RoundTripFixture::new() else {
+        return;
+    };
     let signer = stage.copy()["signer"].as_str().unwrap().to_string();
     let is_manifest =
         |path: &PathBuf| text(path).contains("/manifest/") && !text(path).ends_with(".needs");

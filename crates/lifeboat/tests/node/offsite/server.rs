@@ -1,14 +1,16 @@
 //! Tests the off-site uploads of a backup server.
 
-use crate::support::node::{Agent, fill_with_noise, lifeboat, text, told, wait_until};
+use crate::support::node::{
+    BackupServerProcess, fill_with_noise, lifeboat, text, told, wait_until,
+};
 use std::process::Command;
 use tempfile::TempDir;
-use test_support::etcd_binaries::require_usual;
-use test_support::etcd_server::Server;
-use test_support::faulty_disk::{FaultyDisk, Filesystem};
+use test_support::etcd_binaries::require_default;
+use test_support::etcd_server::TestEtcd;
+use test_support::faulty_disk::{FaultyDisk, FaultyDiskFormat};
 
 /// The value of a metric without labels.
-fn metric(agent: &Agent, name: &str) -> f64 {
+fn metric(agent: &BackupServerProcess, name: &str) -> f64 {
     let (_, body) = agent.get("/metrics");
     let line = body.lines().find_map(|line| line.strip_prefix(name));
     let value = line.unwrap_or_else(|| panic!("no {name}: {body}"));
@@ -16,11 +18,11 @@ fn metric(agent: &Agent, name: &str) -> f64 {
 }
 
 #[test]
-fn a_store_that_is_away_holds_up_no_backup_and_gets_the_newest_one_when_it_is_back() {
-    let Some(binaries) = require_usual() else {
+fn unavailable_store_blocks_no_backup_and_catches_up() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     server.client().put(b"key", b"value");
     let dir = TempDir::new().unwrap();
     let at = |name: &str| text(&dir.path().join(name)).to_string();
@@ -36,7 +38,7 @@ fn a_store_that_is_away_holds_up_no_backup_and_gets_the_newest_one_when_it_is_ba
         "--offsite-schedule=@every 1s",
     ];
     let repository = dir.path().join("backups");
-    let mut agent = Agent::start(&server, &repository, &flags);
+    let mut agent = BackupServerProcess::start(&server, &repository, &flags);
     let log = agent.wait_for("off-site upload failed");
     assert!(log.contains("mount the disk"), "{log}");
     wait_until("more backups", || {
@@ -91,7 +93,7 @@ fn a_store_that_is_away_holds_up_no_backup_and_gets_the_newest_one_when_it_is_ba
     std::fs::create_dir(at("later")).unwrap();
     let rarely = [&["--schedule=@yearly"], &flags[1..5]].concat();
     let logs = dir.path().join("later");
-    let agent = Agent::start_logging_in(&server, &repository, &logs, &rarely);
+    let agent = BackupServerProcess::start_logging_in(&server, &repository, &logs, &rarely);
     wait_until("the last copy", || {
         let at = metric(
             &agent,
@@ -103,10 +105,10 @@ fn a_store_that_is_away_holds_up_no_backup_and_gets_the_newest_one_when_it_is_ba
 
 #[test]
 fn a_mistyped_setting_of_the_store_is_named_and_backups_go_on() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     let dir = TempDir::new().unwrap();
     let at = |name: &str| text(&dir.path().join(name)).to_string();
     let key = lifeboat(&["offsite", "keygen", &at("private")]);
@@ -125,7 +127,8 @@ fn a_mistyped_setting_of_the_store_is_named_and_backups_go_on() {
         "--offsite-schedule=@every 1s",
     ];
     let repository = dir.path().join("backups");
-    let agent = Agent::start_as(with_mistake, &server, &repository, dir.path(), &flags);
+    let agent =
+        BackupServerProcess::start_as(with_mistake, &server, &repository, dir.path(), &flags);
     let log = agent.wait_for("AWS_ENDPOINT_URL is \"127.0.0.1:1\"");
     assert!(
         log.contains("http://127.0.0.1:1 if the server does not use TLS"),
@@ -139,13 +142,13 @@ fn a_mistyped_setting_of_the_store_is_named_and_backups_go_on() {
 
 #[test]
 fn a_full_store_is_reported_and_fills_nothing_else() {
-    let Some(disk) = FaultyDisk::mount(Filesystem::Ext4, 64) else {
+    let Some(disk) = FaultyDisk::mount(FaultyDiskFormat::Ext4, 64) else {
         return;
     };
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     fill_with_noise(&server, 1);
     let dir = TempDir::new().unwrap();
     let at = |name: &str| text(&dir.path().join(name)).to_string();
@@ -165,7 +168,7 @@ fn a_full_store_is_reported_and_fills_nothing_else() {
         &at("public"),
         "--offsite-schedule=@every 1s",
     ];
-    let agent = Agent::start(&server, &dir.path().join("backups"), &flags);
+    let agent = BackupServerProcess::start(&server, &dir.path().join("backups"), &flags);
     let log = agent.wait_for("is full");
     assert!(log.contains("local backups are not affected"), "{log}");
     let before = agent.log().matches("backup completed").count();
@@ -178,7 +181,7 @@ fn a_full_store_is_reported_and_fills_nothing_else() {
 }
 
 #[test]
-fn a_server_without_keys_for_its_copies_does_not_start_and_says_what_is_missing() {
+fn invalid_offsite_flags_stop_the_server_with_advice() {
     for (flags, expected) in [
         (&["--offsite", "s3://backups"][..], "offsite keygen"),
         (

@@ -12,7 +12,7 @@ const PLUGIN: &str = "kubectl lifeboat";
 /// Commands that `--help` does not list.
 const RUN_BY_PODS: [&str; 4] = ["operator", "request-backup", "send-backup", "volume-server"];
 /// Source paths whose messages belong to one command, and may therefore name only its flags.
-const PLACES: [(&str, &str); 6] = [
+const COMMAND_SOURCES: [(&str, &str); 6] = [
     ("recovery/src/diagnosis", "cluster-restore"),
     ("recovery/src/operations/resume.rs", "cluster-restore"),
     ("recovery/src/operations/restore.rs", "cluster-restore"),
@@ -195,9 +195,9 @@ fn every_command_in_a_message_is_accepted_by_the_parser() {
 }
 
 #[test]
-fn a_flag_that_a_message_names_by_itself_belongs_to_the_command_that_prints_it() {
+fn bare_flags_in_messages_belong_to_the_printing_command() {
     let mut wrong = Vec::new();
-    for (place, command) in PLACES {
+    for (place, command) in COMMAND_SOURCES {
         let help = parse(NODE, &[command]).unwrap();
         for (file, message) in messages(&crates().join(place)) {
             // A literal that starts with a flag is part of a command that is being built.

@@ -5,13 +5,13 @@ use crate::recovery::machine::{BACK_UP, BACKUPS, DB, LAZY_DATABASE, Machine, WAL
 use crate::recovery::workload::{Random, Workload, marker};
 use crate::support::node::{http_get, wait_until};
 use std::os::unix::fs::FileExt;
-use test_support::etcd_binaries::require_usual;
+use test_support::etcd_binaries::require_default;
 
 const NEWEST: &str = "etcd-lifeboat cluster-restore --newest";
 
 /// A member at revision 21, with a backup.
 fn backed_up(flags: &str) -> Option<(Machine, Workload)> {
-    let machine = Machine::start(&require_usual()?, flags)?;
+    let machine = Machine::start(&require_default()?, flags)?;
     let mut workload = Workload::new(machine.client());
     workload.write(20, &mut Random(1));
     machine.ok(BACK_UP);
@@ -37,7 +37,7 @@ fn newest_put(workload: &Workload) -> i64 {
 
 /// etcd-io/etcd#11220, #11488 and #19601.
 #[test]
-fn an_intact_database_is_restored_although_its_wal_is_damaged() {
+fn intact_database_is_restored_despite_a_corrupt_wal() {
     let Some((machine, mut workload)) = backed_up("") else {
         return;
     };
@@ -124,7 +124,7 @@ fn the_change_log_restores_what_the_newest_backup_lacks() {
 }
 
 #[test]
-fn a_database_with_a_changed_value_is_not_proposed_but_can_be_restored_on_request() {
+fn diverged_database_is_not_proposed_but_restorable_on_request() {
     let Some((machine, mut workload)) = backed_up("") else {
         return;
     };
@@ -218,7 +218,7 @@ fn a_second_failure_does_not_undo_the_restore_of_an_older_backup() {
 }
 
 #[test]
-fn a_plan_refuses_a_damaged_backup_and_the_diagnosis_proposes_an_older_one() {
+fn plan_refuses_corrupt_backup_and_diagnosis_proposes_an_older_one() {
     let Some((machine, mut workload)) = backed_up("") else {
         return;
     };

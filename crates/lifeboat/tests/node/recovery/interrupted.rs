@@ -7,11 +7,11 @@ use serde_json::Value;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
-use test_support::etcd_binaries::require_usual;
+use test_support::etcd_binaries::require_default;
 use test_support::pki::Pki;
 use test_support::private_network::PrivateNetwork;
 use test_support::requirement::skip;
-use test_support::scratch_dir::ScratchDir;
+use test_support::scratch_dir::TestDir;
 use test_support::systemd_machine::SystemdMachine;
 
 const MANIFEST: &str = "/etc/kubernetes/manifests/etcd.yaml";
@@ -20,7 +20,7 @@ const ROLLBACK: &str = "etcd-lifeboat cluster-restore --rollback";
 const RESUME: &str = "etcd-lifeboat cluster-restore --resume";
 const JOIN: &str = "etcd-lifeboat cluster-restore --join";
 const CONTINUE: &str = "etcd-lifeboat cluster-restore --continue";
-const STAND_DOWN: &str = "etcd-lifeboat cluster-restore --stand-down";
+const FENCE_COMMAND: &str = "etcd-lifeboat cluster-restore --stand-down";
 
 const ETCD: &str = "[Unit]
 DefaultDependencies=no
@@ -69,7 +69,7 @@ while sleep 0.1; do
 done";
 
 /// A unit that stands in for a cluster restored on another node.
-const ELSEWHERE: &str = "[Unit]
+const RESTORED_CLUSTER_UNIT: &str = "[Unit]
 DefaultDependencies=no
 [Service]
 Type=notify
@@ -79,7 +79,7 @@ ExecStart=/programs/real-etcd --name=m2 --data-dir=/var/lib/elsewhere --initial-
 ";
 
 /// A shell expression for the working directory of the most recent operation.
-const OWN: &str = r#"/var/lib/etcd/lifeboat-$(sed -n 's/^  "id": "\(.\{8\}\).*/\1/p' /etc/etcd-lifeboat/journal.json)"#;
+const OPERATION_DIR: &str = r#"/var/lib/etcd/lifeboat-$(sed -n 's/^  "id": "\(.\{8\}\).*/\1/p' /etc/etcd-lifeboat/journal.json)"#;
 
 /// Scripts that replace etcd.
 const EXITS: &str = "exit 1";
@@ -92,7 +92,7 @@ const API_SERVER: &str = "exec /programs/real-etcd --data-dir=/var/lib/api --lis
 
 struct Machine {
     machine: SystemdMachine,
-    programs: ScratchDir,
+    programs: TestDir,
 }
 
 impl Machine {
@@ -125,12 +125,12 @@ impl Machine {
     }
 
     fn switch_on() -> Option<Machine> {
-        let binaries = require_usual()?;
+        let binaries = require_default()?;
         let Some(network) = PrivateNetwork::create() else {
             skip("no network of its own can be made here: run as root");
             return None;
         };
-        let programs = ScratchDir::create("lifeboat-programs-");
+        let programs = TestDir::create("lifeboat-programs-");
         let lifeboat = Path::new(env!("CARGO_BIN_EXE_etcd-lifeboat"));
         for (program, name) in [
             (binaries.etcd.as_path(), "real-etcd"),
@@ -142,9 +142,9 @@ impl Machine {
         let mut machine = SystemdMachine::create(&Arc::new(network), programs.path(), &[])?;
         machine.write(
             "/etc/systemd/system/elsewhere.service",
-            ELSEWHERE.as_bytes(),
+            RESTORED_CLUSTER_UNIT.as_bytes(),
         );
-        machine.switch_on();
+        machine.power_on();
         let machine = Machine { machine, programs };
         machine.repair_etcd();
         machine.ok("install -d -m 700 /var/lib/etcd");
@@ -334,7 +334,7 @@ fn a_restore_whose_etcd_does_not_come_up_gives_way_to_another_one() {
         assert!(said.contains("is still not ready"), "{fault}: {said}");
         if !has_old {
             machine.machine.lose_power();
-            machine.machine.switch_on();
+            machine.machine.power_on();
             machine.ok("systemctl start --no-block etcd");
         }
         let (situation, next) = machine.diagnosis();
@@ -351,9 +351,9 @@ fn a_restore_whose_etcd_does_not_come_up_gives_way_to_another_one() {
         // clients.
         assert_eq!(machine.diagnosis().0, "stood-down", "{fault}");
         assert!(!machine.etcd_can_start(), "{fault}");
-        machine.ok(&format!("ls {OWN}/given-up/member/snap/db"));
+        machine.ok(&format!("ls {OPERATION_DIR}/given-up/member/snap/db"));
         if has_old {
-            machine.ok(&format!("ls {OWN}/old/member/snap/db"));
+            machine.ok(&format!("ls {OPERATION_DIR}/old/member/snap/db"));
         }
         let said = machine.refused("--rollback");
         let reason = match has_old {
@@ -450,7 +450,7 @@ fn a_static_pod_whose_etcd_does_not_come_up_gives_way_to_another_restore() {
 }
 
 #[test]
-fn an_old_member_never_starts_beside_a_cluster_that_was_restored_elsewhere() {
+fn old_member_never_starts_beside_a_restored_cluster() {
     let Some(machine) = Machine::start() else {
         return;
     };
@@ -526,7 +526,7 @@ fn wrong_data_gives_way_to_other_data_before_controllers_act_on_it() {
     machine.ok("systemctl stop etcd");
     let said = machine.refused_within(10, "latest");
     assert!(said.contains("kube-apiserver is still not ready"), "{said}");
-    assert_eq!(machine.diagnosis().1, [RESUME, STAND_DOWN]);
+    assert_eq!(machine.diagnosis().1, [RESUME, FENCE_COMMAND]);
     let said = machine.refused("--rollback");
     assert!(said.contains("--stand-down"), "{said}");
 
@@ -537,11 +537,11 @@ fn wrong_data_gives_way_to_other_data_before_controllers_act_on_it() {
     machine.restore("--rollback");
     machine.wait_until_healthy();
     assert!(machine.has("after-the-restore"));
-    assert_eq!(machine.diagnosis().1, [RESUME, STAND_DOWN]);
+    assert_eq!(machine.diagnosis().1, [RESUME, FENCE_COMMAND]);
     machine.replace("kube-apiserver", API_SERVER);
     machine.ok("systemctl restart kube-apiserver");
     machine.restore("--resume");
-    assert_eq!(machine.diagnosis().1, [CONTINUE, STAND_DOWN]);
+    assert_eq!(machine.diagnosis().1, [CONTINUE, FENCE_COMMAND]);
 
     // The user rejects this data, and the next restore is interrupted.
     let controllers = "systemctl is-active kube-controller-manager";
@@ -552,14 +552,14 @@ fn wrong_data_gives_way_to_other_data_before_controllers_act_on_it() {
     machine.restore("--rollback");
     machine.wait_until_healthy();
     assert_ne!(machine.run(controllers).0, Some(0));
-    assert_eq!(machine.diagnosis().1, [CONTINUE, STAND_DOWN]);
+    assert_eq!(machine.diagnosis().1, [CONTINUE, FENCE_COMMAND]);
 
     // etcd dies before the user has inspected the data.
     machine.break_etcd(EXITS);
     machine.ok("systemctl stop etcd");
     let said = machine.refused("--resume");
     assert!(said.contains("--stand-down"), "{said}");
-    assert_eq!(machine.diagnosis().1, [CONTINUE, STAND_DOWN]);
+    assert_eq!(machine.diagnosis().1, [CONTINUE, FENCE_COMMAND]);
     machine.restore("--stand-down");
     machine.repair_etcd();
     machine.restore("--from-this-disk");

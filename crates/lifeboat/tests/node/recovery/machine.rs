@@ -7,11 +7,11 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use test_support::etcd_binaries::Binaries;
-use test_support::etcd_client::Client;
+use test_support::etcd_binaries::EtcdInstallation;
+use test_support::etcd_client::BlockingEtcdClient;
 use test_support::private_network::PrivateNetwork;
 use test_support::requirement::skip;
-use test_support::scratch_dir::ScratchDir;
+use test_support::scratch_dir::TestDir;
 use test_support::systemd_machine::SystemdMachine;
 
 pub(crate) const DB: &str = "/var/lib/etcd/member/snap/db";
@@ -31,18 +31,18 @@ pub(crate) type State = BTreeMap<Vec<u8>, (Vec<u8>, i64)>;
 
 pub(crate) struct Machine {
     machine: SystemdMachine,
-    programs: ScratchDir,
+    programs: TestDir,
 }
 
 impl Machine {
     /// Starts the machine and etcd, and moves the calling thread into the machine's network
     /// namespace.
-    pub(crate) fn start(binaries: &Binaries, flags: &str) -> Option<Machine> {
+    pub(crate) fn start(binaries: &EtcdInstallation, flags: &str) -> Option<Machine> {
         let Some(network) = PrivateNetwork::create() else {
             skip("no network of its own can be made here: run as root");
             return None;
         };
-        let programs = ScratchDir::create("lifeboat-programs-");
+        let programs = TestDir::create("lifeboat-programs-");
         let lifeboat = PathBuf::from(env!("CARGO_BIN_EXE_etcd-lifeboat"));
         for (program, name) in [
             (&binaries.etcd, "etcd"),
@@ -56,7 +56,7 @@ impl Machine {
         }
         network.enter();
         let mut machine = SystemdMachine::create(&Arc::new(network), programs.path(), &[])?;
-        machine.switch_on();
+        machine.power_on();
         let machine = Machine { machine, programs };
         machine.configure(flags);
         machine.ok("install -d -m 700 /var/lib/etcd");
@@ -135,8 +135,8 @@ impl Machine {
     }
 
     #[allow(clippy::unused_self)]
-    pub(crate) fn client(&self) -> Client {
-        Client::connect(ENDPOINT)
+    pub(crate) fn client(&self) -> BlockingEtcdClient {
+        BlockingEtcdClient::connect(ENDPOINT)
     }
 
     /// Where a path of the machine is on the host.

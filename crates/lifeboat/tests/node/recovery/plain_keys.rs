@@ -6,13 +6,13 @@ use crate::support::node::restore::start_restored;
 use crate::support::node::{lifeboat, text, told};
 use rstest::rstest;
 use serde_json::{Value, json};
-use test_support::etcd_binaries::{Version, require, require_usual};
-use test_support::etcd_client::Change;
-use test_support::etcd_server::Server;
+use test_support::etcd_binaries::{EtcdMinorVersion, require, require_default};
+use test_support::etcd_client::TxnOperation;
+use test_support::etcd_server::TestEtcd;
 
 #[test]
 fn keys_are_read_at_any_revision_and_written_back_after_a_plan() {
-    let Some(machine) = require_usual().and_then(|binaries| Machine::start(&binaries, "")) else {
+    let Some(machine) = require_default().and_then(|binaries| Machine::start(&binaries, "")) else {
         return;
     };
     let client = machine.client();
@@ -21,7 +21,11 @@ fn keys_are_read_at_any_revision_and_written_back_after_a_plan() {
     client.put(b"/gateway/2", b"\xff\x1b[2J");
     client.put(b"/gateway/3", b"third");
     client.grant_lease(7, 3600);
-    client.transact([Change::Put(b"/gateway/lock".into(), b"held".into(), 7)]);
+    client.transact([TxnOperation::Put(
+        b"/gateway/lock".into(),
+        b"held".into(),
+        7,
+    )]);
     client.put(b"/registry/secrets/default/a", b"object");
     let before = client.put(b"/other", b"other");
     client.delete(b"/gateway/", b"/gateway0");
@@ -108,7 +112,7 @@ fn keys_are_read_at_any_revision_and_written_back_after_a_plan() {
 
 #[test]
 fn a_cluster_is_restored_to_a_revision_before_its_only_backup() {
-    let Some(machine) = require_usual().and_then(|binaries| Machine::start(&binaries, "")) else {
+    let Some(machine) = require_default().and_then(|binaries| Machine::start(&binaries, "")) else {
         return;
     };
     let mut workload = Workload::new(machine.client());
@@ -122,13 +126,13 @@ fn a_cluster_is_restored_to_a_revision_before_its_only_backup() {
 
 #[rstest]
 fn every_uncompacted_revision_of_a_snapshot_can_be_restored(
-    #[values(Version(3, 4), Version(3, 7))] version: Version,
+    #[values(EtcdMinorVersion(3, 4), EtcdMinorVersion(3, 7))] version: EtcdMinorVersion,
 ) {
     const COMPACTED: i64 = 40;
     let Some(binaries) = require(version) else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     let mut workload = Workload::new(server.client());
     // Enough for a tree with three levels.
     workload.write(900, &mut Random(1));
@@ -139,7 +143,7 @@ fn every_uncompacted_revision_of_a_snapshot_can_be_restored(
         let text_of = revision.to_string();
         let flags = ["--to-revision", &text_of, "--backup-path", text(&none)];
         let (restored, _) = start_restored(&binaries, text(&snapshot), &flags);
-        let keys = |server: &Server| {
+        let keys = |server: &TestEtcd| {
             let all = server.etcdctl_ok(&["get", "", "--prefix", "--rev", &text_of, "-w", "json"]);
             serde_json::from_str::<Value>(&all).unwrap()["kvs"].clone()
         };

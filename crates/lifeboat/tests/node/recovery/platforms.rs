@@ -7,12 +7,12 @@ use std::path::Path;
 use std::process::Output;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use test_support::etcd_binaries::require_usual;
-use test_support::node_trees::Kind;
-use test_support::pki::{CertificateAuthority, Pki, Subject};
+use test_support::etcd_binaries::require_default;
+use test_support::node_trees::NodeTreeKind;
+use test_support::pki::{CertificateAuthority, CertificateSubject, Pki};
 use test_support::private_network::PrivateNetwork;
-use test_support::requirement::{patience, skip};
-use test_support::scratch_dir::ScratchDir;
+use test_support::requirement::{scaled_timeout, skip};
+use test_support::scratch_dir::TestDir;
 use test_support::systemd_machine::SystemdMachine;
 
 const SIGNER: &str = "/var/lib/microshift/certs/etcd-signer";
@@ -62,19 +62,19 @@ fn attachment(node: &str) -> Vec<u8> {
     [b"k8s\0".to_vec(), field(1, b""), field(2, &field(2, &spec))].concat()
 }
 
-struct Edge {
+struct PlatformMachine {
     machine: SystemdMachine,
-    _programs: ScratchDir,
+    _programs: TestDir,
 }
 
 /// Creates a powered-off machine with the etcd and etcd-lifeboat binaries.
-fn machine() -> Option<(SystemdMachine, ScratchDir)> {
-    let binaries = require_usual()?;
+fn machine() -> Option<(SystemdMachine, TestDir)> {
+    let binaries = require_default()?;
     let Some(network) = PrivateNetwork::create() else {
         skip("no network of its own can be made here: run as root");
         return None;
     };
-    let programs = ScratchDir::create("lifeboat-programs-");
+    let programs = TestDir::create("lifeboat-programs-");
     let lifeboat = Path::new(env!("CARGO_BIN_EXE_etcd-lifeboat"));
     let etcdutl = binaries.etcdutl.as_ref().expect("etcdutl");
     for (program, name) in [
@@ -90,8 +90,8 @@ fn machine() -> Option<(SystemdMachine, ScratchDir)> {
     Some((machine, programs))
 }
 
-impl Edge {
-    fn microshift() -> Option<Edge> {
+impl PlatformMachine {
+    fn microshift() -> Option<PlatformMachine> {
         let (mut machine, programs) = machine()?;
         let script = programs.path().join("microshift");
         std::fs::write(&script, MICROSHIFT).unwrap();
@@ -104,7 +104,7 @@ impl Edge {
             "etcd-serving/peer",
             "etcd-peer/peer",
         ] {
-            let (cert, key) = authority.issue(Subject {
+            let (cert, key) = authority.issue(CertificateSubject {
                 name: "edge",
                 organization: None,
                 hosts: &["localhost", "127.0.0.1"],
@@ -115,8 +115,8 @@ impl Edge {
         machine.write("/etc/microshift/config.yaml.default", b"");
         machine.write("/var/lib/microshift/.nodename", b"edge");
         machine.write("/etc/systemd/system/microshift.service", UNIT.as_bytes());
-        machine.switch_on();
-        let edge = Edge {
+        machine.power_on();
+        let edge = PlatformMachine {
             machine,
             _programs: programs,
         };
@@ -127,9 +127,9 @@ impl Edge {
     }
 
     /// Starts a machine with another platform's files and an etcd that a test unit runs.
-    fn of_kind(kind: Kind) -> Option<Edge> {
+    fn for_platform_kind(kind: NodeTreeKind) -> Option<PlatformMachine> {
         let (mut machine, programs) = machine()?;
-        let dir = ScratchDir::create("lifeboat-pki-");
+        let dir = TestDir::create("lifeboat-pki-");
         let pki = Pki::create(dir.path());
         std::fs::create_dir_all(machine.root()).unwrap();
         kind.lay_out(&machine.root(), "https://127.0.0.1:2379", &pki);
@@ -147,8 +147,8 @@ impl Edge {
             kind.data_dir()
         );
         machine.write("/etc/systemd/system/its-etcd.service", unit.as_bytes());
-        machine.switch_on();
-        let edge = Edge {
+        machine.power_on();
+        let edge = PlatformMachine {
             machine,
             _programs: programs,
         };
@@ -203,7 +203,7 @@ impl Edge {
     }
 
     fn wait_until_healthy(&self, ca: &str, client: &str) {
-        let deadline = Instant::now() + patience(Duration::from_secs(60));
+        let deadline = Instant::now() + scaled_timeout(Duration::from_secs(60));
         loop {
             let healthy = self.etcdctl_with(ca, client, "endpoint health");
             if healthy.status.success() {
@@ -223,7 +223,7 @@ impl Edge {
 
 #[test]
 fn microshift_is_stopped_for_a_restore_and_serves_the_backup_afterwards() {
-    let Some(mut edge) = Edge::microshift() else {
+    let Some(mut edge) = PlatformMachine::microshift() else {
         return;
     };
     edge.put("before-the-backup");
@@ -246,7 +246,7 @@ fn microshift_is_stopped_for_a_restore_and_serves_the_backup_afterwards() {
     // A fenced node does not start etcd, even after a reboot.
     edge.ok("etcd-lifeboat cluster-restore --yes --stand-down");
     edge.machine.lose_power();
-    edge.machine.switch_on();
+    edge.machine.power_on();
     let started = edge.machine.run("systemctl start microshift");
     assert!(!started.status.success(), "{}", told(&started));
     let said = edge.refused("--from-this-disk");
@@ -286,12 +286,12 @@ fn microshift_is_stopped_for_a_restore_and_serves_the_backup_afterwards() {
 }
 
 #[test]
-fn k3s_and_rke2_get_the_commands_for_their_own_reset_and_whether_the_token_fits() {
+fn k3s_and_rke2_get_reset_commands_and_a_token_check() {
     for (kind, data_dir) in [
-        (Kind::K3s, "/var/lib/rancher/k3s"),
-        (Kind::Rke2, "/data/rke2"),
+        (NodeTreeKind::K3s, "/var/lib/rancher/k3s"),
+        (NodeTreeKind::Rke2, "/data/rke2"),
     ] {
-        let Some(edge) = Edge::of_kind(kind) else {
+        let Some(edge) = PlatformMachine::for_platform_kind(kind) else {
             return;
         };
         let token = format!("{data_dir}/server/token");
@@ -367,7 +367,7 @@ fn k3s_and_rke2_get_the_commands_for_their_own_reset_and_whether_the_token_fits(
         let name = edge.ok(&format!("ls {BACKUPS}"));
         let said = edge.refused(name.trim());
         assert!(said.contains("--cluster-reset-restore-path="), "{said}");
-        if kind == Kind::K3s {
+        if kind == NodeTreeKind::K3s {
             // Only the systemd unit remains.
             edge.ok(&format!("rm -rf {data_dir}/server"));
             let said = edge.refused("");
@@ -377,8 +377,8 @@ fn k3s_and_rke2_get_the_commands_for_their_own_reset_and_whether_the_token_fits(
 }
 
 #[test]
-fn openshift_gets_the_directory_that_its_script_takes_and_two_nodes_with_pacemaker_are_refused() {
-    let Some(edge) = Edge::of_kind(Kind::OpenShift) else {
+fn openshift_gets_its_restore_script_unless_pacemaker_is_used() {
+    let Some(edge) = PlatformMachine::for_platform_kind(NodeTreeKind::OpenShift) else {
         return;
     };
     let put = edge.etcdctl_with("/pki/ca.crt", "/pki/client", "put a b");

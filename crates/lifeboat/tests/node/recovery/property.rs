@@ -9,7 +9,7 @@ use crate::recovery::damage;
 use crate::recovery::damage::{Damage, Kind, STALE_DB, files_in, used_bytes};
 use crate::recovery::machine::{BACK_UP, BACKUPS, DB, LAZY_DATABASE, Machine, OTHER_PROGRAM, WAL};
 use crate::recovery::workload::{Random, Workload, marker};
-use change_log::{Position, SegmentName, known_to};
+use change_log::{LogPosition, SegmentName, covered_until};
 use rstest::rstest;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -22,7 +22,7 @@ const SEEDS_PER_CRASH: u64 = 10;
 const FILES: &str = "/var/lib/etcd /var/lib/etcd-auto-backup";
 
 /// A member after a crash, before any damage.
-struct Crash {
+struct CrashedMember {
     machine: Machine,
     workload: Workload,
     database_revision: i64,
@@ -33,8 +33,8 @@ struct Crash {
     in_wal: BTreeMap<u64, i64>,
 }
 
-impl Crash {
-    fn prepare(number: u64) -> Option<Crash> {
+impl CrashedMember {
+    fn prepare(number: u64) -> Option<CrashedMember> {
         let binaries = require(VERSIONS[number as usize % VERSIONS.len()])?;
         let random = &mut Random(!number);
         let snapshot_count = *random.pick(&[25, 10_000]).unwrap();
@@ -87,7 +87,7 @@ impl Crash {
         .unwrap();
         let revisions = workload.states.keys();
         let in_wal = revisions.filter_map(|one| Some((wal.find(&marker(*one))? as u64, *one)));
-        Some(Crash {
+        Some(CrashedMember {
             database_revision: revision_of(DB),
             stale_revision: revision_of(STALE_DB),
             backups: backups.collect(),
@@ -118,13 +118,13 @@ impl Crash {
         let is_intact = |path: &PathBuf| of(path.clone()).next().is_none();
         let segments = self.segments.iter().filter(|(file, _)| is_intact(file));
         let mut segments: Vec<_> = segments.map(|(_, name)| *name).collect();
-        segments.sort_by_key(SegmentName::order);
+        segments.sort_by_key(SegmentName::sort_key);
         let backups = self.backups.iter().filter(|(dir, _)| is_intact(dir));
         let rolled_forward = backups.map(|(_, revision)| {
-            let end = Position::end_of(*revision);
+            let end = LogPosition::end_of(*revision);
             // Rolling forward requires a segment that overlaps the end of the backup.
             match segments.iter().any(|one| one.after < end && one.to >= end) {
-                true => known_to(&segments, *revision),
+                true => covered_until(&segments, *revision),
                 false => *revision,
             }
         });
@@ -226,7 +226,7 @@ fn run(seeds: Range<u64>, threads: usize) {
     let outcomes = Mutex::new(BTreeMap::<String, Vec<u64>>::new());
     let work = || {
         while let Some(number) = { crashes.lock().map(|mut all| all.next()).unwrap() } {
-            let Some(crash) = Crash::prepare(number) else {
+            let Some(crash) = CrashedMember::prepare(number) else {
                 return;
             };
             // Install it after the crash, because earlier versions do not write the change log on

@@ -7,11 +7,11 @@ use std::path::Path;
 use std::process::Output;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use test_support::etcd_binaries::{Binaries, require_usual};
-use test_support::pki::{CertificateAuthority, Subject};
+use test_support::etcd_binaries::{EtcdInstallation, require_default};
+use test_support::pki::{CertificateAuthority, CertificateSubject};
 use test_support::private_network::PrivateNetwork;
-use test_support::requirement::{patience, skip};
-use test_support::scratch_dir::ScratchDir;
+use test_support::requirement::{scaled_timeout, skip};
+use test_support::scratch_dir::TestDir;
 use test_support::systemd_machine::SystemdMachine;
 
 const NUMBERS: [usize; 3] = [1, 2, 3];
@@ -122,17 +122,17 @@ fn install(machine: &SystemdMachine, number: usize) {
 
 struct Machines {
     machines: Vec<SystemdMachine>,
-    _programs: ScratchDir,
+    _programs: TestDir,
 }
 
 impl Machines {
-    fn start(binaries: &Binaries) -> Option<Machines> {
+    fn start(binaries: &EtcdInstallation) -> Option<Machines> {
         let Some(network) = PrivateNetwork::create() else {
             skip("no network of its own can be made here: run as root");
             return None;
         };
         let network = Arc::new(network);
-        let programs = ScratchDir::create("lifeboat-programs-");
+        let programs = TestDir::create("lifeboat-programs-");
         let lifeboat = Path::new(env!("CARGO_BIN_EXE_etcd-lifeboat"));
         for (program, name) in [
             (binaries.etcd.as_path(), "etcd"),
@@ -150,7 +150,7 @@ impl Machines {
             };
             let machine = SystemdMachine::create(&network, programs.path(), mounts)?;
             let ip = ip(number);
-            let (cert, key) = authority.issue(Subject {
+            let (cert, key) = authority.issue(CertificateSubject {
                 name: "member",
                 organization: None,
                 hosts: &[&ip, "127.0.0.1"],
@@ -190,7 +190,7 @@ impl Machines {
     }
 
     fn switch_on(&mut self, number: usize) {
-        self.machines[number - 1].switch_on();
+        self.machines[number - 1].power_on();
     }
 
     fn lose_power(&mut self, number: usize) {
@@ -234,7 +234,7 @@ impl Machines {
     }
 
     fn wait_until_healthy(&self, number: usize) {
-        let deadline = Instant::now() + patience(Duration::from_secs(60));
+        let deadline = Instant::now() + scaled_timeout(Duration::from_secs(60));
         loop {
             let healthy = self.etcdctl(number, "endpoint health");
             if healthy.status.success() {
@@ -308,8 +308,8 @@ impl Machines {
 }
 
 #[test]
-fn an_etcd_of_systemd_is_restored_from_its_disk_joined_and_restored_from_a_backup() {
-    let Some(binaries) = require_usual() else {
+fn systemd_etcd_recovers_from_disk_by_joining_and_from_a_backup() {
+    let Some(binaries) = require_default() else {
         return;
     };
     let Some(mut machines) = Machines::start(&binaries) else {
@@ -496,7 +496,7 @@ fn an_etcd_of_systemd_is_restored_from_its_disk_joined_and_restored_from_a_backu
         let machines = &machines;
         let first = scope
             .spawn(move || machines.ok(1, &format!("{together} > /root/said; cat /root/said")));
-        let deadline = Instant::now() + patience(Duration::from_secs(60));
+        let deadline = Instant::now() + scaled_timeout(Duration::from_secs(60));
         let flags = loop {
             let said = machines.run(1, "cat /root/said");
             let said = String::from_utf8_lossy(&said.stdout).into_owned();
@@ -543,8 +543,8 @@ fn an_etcd_of_systemd_is_restored_from_its_disk_joined_and_restored_from_a_backu
 }
 
 #[test]
-fn a_cluster_goes_back_to_a_moment_after_its_only_backup() {
-    let Some(binaries) = require_usual() else {
+fn cluster_restores_to_a_point_after_its_only_backup() {
+    let Some(binaries) = require_default() else {
         return;
     };
     let Some(machines) = Machines::start(&binaries) else {
@@ -556,7 +556,7 @@ fn a_cluster_goes_back_to_a_moment_after_its_only_backup() {
         "LIFEBOAT_TEST_READ_CHANGES_EVERY_S=1 setsid etcd-lifeboat backup-server --schedule '@every 8760h' --min-free 1 > /root/log 2>&1 & echo $! > /root/server",
     );
     let wait_for = |revision: i64| {
-        let deadline = Instant::now() + patience(Duration::from_secs(60));
+        let deadline = Instant::now() + scaled_timeout(Duration::from_secs(60));
         let logged =
             "ls /var/lib/etcd-auto-backup/.changes | cut -s -d - -f 4 | sort -n | tail -n 1";
         while told(&machines.run(1, logged)).trim().parse().unwrap_or(0) < revision {

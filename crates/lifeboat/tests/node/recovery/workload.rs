@@ -2,7 +2,7 @@
 
 use crate::recovery::machine::State;
 use std::collections::BTreeMap;
-use test_support::etcd_client::{Change, Client};
+use test_support::etcd_client::{BlockingEtcdClient, TxnOperation};
 
 const KEYS: u64 = 60;
 /// No lease expires during a test.
@@ -30,7 +30,7 @@ pub(crate) fn marker(revision: i64) -> String {
 }
 
 pub(crate) struct Workload {
-    pub(crate) client: Client,
+    pub(crate) client: BlockingEtcdClient,
     /// By revision.
     pub(crate) states: BTreeMap<i64, State>,
     leased: BTreeMap<Vec<u8>, i64>,
@@ -39,7 +39,7 @@ pub(crate) struct Workload {
 
 impl Workload {
     /// Requires an empty etcd.
-    pub(crate) fn new(client: Client) -> Self {
+    pub(crate) fn new(client: BlockingEtcdClient) -> Self {
         Workload {
             client,
             states: BTreeMap::from([(1, State::new())]),
@@ -81,7 +81,7 @@ impl Workload {
                         self.leased.insert(key.clone(), revision);
                     }
                     state.insert(key.clone(), (value.clone(), revision));
-                    changes.push(Change::Put(
+                    changes.push(TxnOperation::Put(
                         key,
                         value,
                         if has_lease { revision } else { 0 },
@@ -91,7 +91,7 @@ impl Workload {
                     let deleted = key(first + 2);
                     state.remove(&deleted);
                     self.leased.remove(&deleted);
-                    changes.push(Change::DeleteRange(deleted, Vec::new()));
+                    changes.push(TxnOperation::DeleteRange(deleted, Vec::new()));
                 }
                 assert_eq!(self.client.transact(changes), revision);
             }

@@ -2,23 +2,23 @@
 
 use crate::support::node;
 use crate::support::node::{
-    Agent, SmallDisk, assert_all_whole, backup_once, fill, lifeboat, list, names, text, told,
-    wait_until,
+    BackupServerProcess, SmallDisk, assert_all_whole, backup_once, fill, lifeboat, list, names,
+    text, told, wait_until,
 };
 use rstest::rstest;
 use serde_json::Value;
 use std::path::Path;
 use std::process::Command;
 use tempfile::TempDir;
-use test_support::etcd_binaries::require_usual;
-use test_support::etcd_server::Server;
+use test_support::etcd_binaries::require_default;
+use test_support::etcd_server::TestEtcd;
 
 #[test]
-fn a_flipped_byte_of_a_backup_is_named_by_its_place() {
-    let Some(binaries) = require_usual() else {
+fn verify_reports_the_offset_of_a_flipped_byte() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     fill(&server, 2);
     let dir = TempDir::new().unwrap();
     assert!(backup_once(&server, dir.path(), &[]).status.success());
@@ -38,11 +38,11 @@ fn a_flipped_byte_of_a_backup_is_named_by_its_place() {
 }
 
 #[test]
-fn an_archive_that_is_not_whole_costs_no_backup_and_is_reported() {
-    let Some(binaries) = require_usual() else {
+fn incomplete_archive_is_reported_without_failing_the_backup() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     let dir = TempDir::new().unwrap();
     let repository = dir.path().join("backups");
     let config = dir.path().join("config");
@@ -91,11 +91,11 @@ fn an_archive_that_is_not_whole_costs_no_backup_and_is_reported() {
 }
 
 #[test]
-fn a_backup_that_somebody_holds_is_kept_until_it_is_released() {
-    let Some(binaries) = require_usual() else {
+fn held_backup_is_retained_until_released() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     let dir = TempDir::new().unwrap();
     let repository = dir.path().join("backups");
     for _ in 0..4 {
@@ -146,14 +146,14 @@ fn a_backup_that_somebody_holds_is_kept_until_it_is_released() {
 
 #[test]
 fn a_rebuilt_cluster_never_removes_the_only_backup_of_the_lost_one() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let mut server = Server::start(&binaries);
+    let mut server = TestEtcd::start(&binaries);
     let dir = TempDir::new().unwrap();
     let repository = dir.path().join("backups");
     let keep = ["--type", "RetentionNumber", "--max-number-of-backups", "2"];
-    let back_up = |server: &Server, value: &[u8], changes: usize| {
+    let back_up = |server: &TestEtcd, value: &[u8], changes: usize| {
         for _ in 0..changes {
             server.client().put(b"key", value);
         }
@@ -167,7 +167,7 @@ fn a_rebuilt_cluster_never_removes_the_only_backup_of_the_lost_one() {
     // revision.
     server.stop();
     std::fs::remove_dir_all(server.data_dir()).unwrap();
-    server.start_again(&binaries);
+    server.restart(&binaries);
     let said = back_up(&server, b"rebuilt", 9);
     assert!(
         said.contains("does not match the previous backup"),
@@ -183,11 +183,11 @@ fn a_rebuilt_cluster_never_removes_the_only_backup_of_the_lost_one() {
 }
 
 #[test]
-fn the_largest_sequence_that_a_record_can_have_makes_no_later_backup_an_old_one() {
-    let Some(binaries) = require_usual() else {
+fn maximum_sequence_number_does_not_outrank_later_backups() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     let dir = TempDir::new().unwrap();
     let repository = dir.path().join("backups");
     assert!(backup_once(&server, &repository, &[]).status.success());
@@ -213,11 +213,11 @@ fn the_largest_sequence_that_a_record_can_have_makes_no_later_backup_an_old_one(
 }
 
 #[test]
-fn a_record_that_somebody_forged_forges_no_row() {
-    let Some(binaries) = require_usual() else {
+fn forged_metadata_cannot_inject_list_rows() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     let dir = TempDir::new().unwrap();
     let repository = dir.path().join("backups");
     assert!(backup_once(&server, &repository, &[]).status.success());
@@ -247,11 +247,11 @@ fn a_record_that_somebody_forged_forges_no_row() {
 }
 
 #[test]
-fn what_is_not_ours_is_listed_as_foreign_and_never_touched() {
-    let Some(binaries) = require_usual() else {
+fn foreign_entries_are_listed_and_never_touched() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     let dir = TempDir::new().unwrap();
     let repository = dir.path().join("backups");
     for _ in 0..3 {
@@ -297,11 +297,11 @@ fn what_is_not_ours_is_listed_as_foreign_and_never_touched() {
 }
 
 #[test]
-fn a_directory_that_others_can_read_keeps_its_mode_and_is_told() {
-    let Some(binaries) = require_usual() else {
+fn world_readable_directory_keeps_its_mode_with_a_warning() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     let dir = TempDir::new().unwrap();
     let mode = |path: &Path| {
         let output = Command::new("stat")
@@ -346,14 +346,14 @@ fn a_directory_that_others_can_read_keeps_its_mode_and_is_told() {
 }
 
 #[test]
-fn a_second_etcd_of_a_node_has_a_repository_of_its_own_and_is_not_taken_for_another_cluster() {
-    let Some(binaries) = require_usual() else {
+fn second_etcd_on_a_node_has_its_own_repository() {
+    let Some(binaries) = require_default() else {
         return;
     };
     let dir = TempDir::new().unwrap();
     let main = dir.path().join("backups");
     let events = main.join("etcd-events");
-    let servers = [Server::start(&binaries), Server::start(&binaries)];
+    let servers = [TestEtcd::start(&binaries), TestEtcd::start(&binaries)];
     for _ in 0..2 {
         for (server, repository) in servers.iter().zip([&main, &events]) {
             let output = backup_once(server, repository, &[]);
@@ -379,7 +379,7 @@ fn backups_that_a_restart_of_the_machine_would_lose_are_reported(
     #[case] below_overlay: Option<&str>,
     #[case] is_lost: bool,
 ) {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
     // Avoid the default temporary directory, which may itself be in memory.
@@ -403,7 +403,7 @@ fn backups_that_a_restart_of_the_machine_would_lose_are_reported(
         assert!(mounted.success());
         overlay = Some(SmallDisk(place.clone()));
     }
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     let repository = place.join("backups");
     let output = backup_once(&server, &repository, &[]);
     assert!(output.status.success(), "{}", told(&output));
@@ -414,7 +414,7 @@ fn backups_that_a_restart_of_the_machine_would_lose_are_reported(
         is_lost,
         "{record}"
     );
-    let agent = Agent::start(&server, &repository, &["--schedule", "@every 1s"]);
+    let agent = BackupServerProcess::start(&server, &repository, &["--schedule", "@every 1s"]);
     agent.wait_for("backup completed");
     let metric = format!("etcd_lifeboat_backups_in_memory {}", u8::from(is_lost));
     wait_until(&metric, || {

@@ -7,8 +7,8 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use tempfile::TempDir;
-use test_support::etcd_binaries::require_usual;
-use test_support::etcd_server::Server;
+use test_support::etcd_binaries::require_default;
+use test_support::etcd_server::TestEtcd;
 
 /// The expected results when the second of three backups is corrupt:
 ///
@@ -86,14 +86,14 @@ const PLACES: [&str; 10] = [
 const DAMAGES: [&str; 5] = ["flip", "truncate", "zero", "delete", "duplicate"];
 
 /// Three backups of one member. Tests modify only copies of them.
-struct Stage {
-    server: Server,
+struct CorruptionFixture {
+    server: TestEtcd,
     dir: TempDir,
 }
 
-impl Stage {
-    fn set() -> Option<Stage> {
-        let server = Server::start(&require_usual()?);
+impl CorruptionFixture {
+    fn set() -> Option<CorruptionFixture> {
+        let server = TestEtcd::start(&require_default()?);
         let client = server.client();
         // Enough for branch pages.
         for number in 0..400u32 {
@@ -105,7 +105,7 @@ impl Stage {
         let config = dir.path().join("config");
         std::fs::create_dir(&config).unwrap();
         std::fs::write(config.join("ca.key"), "secret").unwrap();
-        let stage = Stage { server, dir };
+        let stage = CorruptionFixture { server, dir };
         let whole = stage.dir.path().join("whole");
         for _ in 0..3 {
             assert!(stage.run(&whole).status.success());
@@ -226,7 +226,7 @@ fn damage(repository: &Path, name: &str, place: &str, damage: &str) -> PathBuf {
 }
 
 /// Returns the row of `OUTCOMES` for one corruption.
-fn outcome(stage: &Stage, place: &str, how: &str) -> String {
+fn outcome(stage: &CorruptionFixture, place: &str, how: &str) -> String {
     let (repository, backups) = stage.copy(&format!("{place} {how}"));
     let [newest, middle, oldest] = &backups[..] else {
         panic!("{backups:?}");
@@ -328,8 +328,8 @@ fn outcome(stage: &Stage, place: &str, how: &str) -> String {
 }
 
 #[test]
-fn a_damaged_backup_is_told_by_each_command_and_costs_no_other_backup() {
-    let Some(stage) = Stage::set() else {
+fn corrupt_backup_is_reported_and_costs_no_other_backup() {
+    let Some(stage) = CorruptionFixture::set() else {
         return;
     };
     let mut table = OUTCOMES.lines().next().unwrap().to_string() + "\n";
@@ -368,8 +368,8 @@ fn a_damaged_backup_is_told_by_each_command_and_costs_no_other_backup() {
 }
 
 #[test]
-fn a_record_that_says_something_else_than_the_snapshot_is_told() {
-    let Some(stage) = Stage::set() else {
+fn verify_reports_metadata_that_contradicts_the_snapshot() {
+    let Some(stage) = CorruptionFixture::set() else {
         return;
     };
     let (repository, backups) = stage.copy("changed record");
@@ -400,7 +400,7 @@ const NEWEST_VALUE: &[u8] = b"the value of the newest change";
 const BOLT_MAGIC: &[u8] = &0xED0C_DAEDu32.to_le_bytes();
 
 /// Takes a backup, corrupts `bytes` in it, and returns its name.
-fn with_damaged(stage: &Stage, repository: &Path, bytes: &[u8]) -> String {
+fn with_damaged(stage: &CorruptionFixture, repository: &Path, bytes: &[u8]) -> String {
     stage.server.client().put(b"newest", NEWEST_VALUE);
     assert!(stage.run(repository).status.success());
     let name = names(repository, "backup").remove(0);
@@ -409,15 +409,15 @@ fn with_damaged(stage: &Stage, repository: &Path, bytes: &[u8]) -> String {
 }
 
 #[test]
-fn the_last_backup_of_a_lost_cluster_stays_although_a_byte_of_it_is_damaged() {
-    let Some(mut stage) = Stage::set() else {
+fn last_backup_of_a_lost_cluster_is_retained_even_if_corrupt() {
+    let Some(mut stage) = CorruptionFixture::set() else {
         return;
     };
     let (repository, _) = stage.copy("lost");
     let name = with_damaged(&stage, &repository, NEWEST_VALUE);
     stage.server.stop();
     std::fs::remove_dir_all(stage.server.data_dir()).unwrap();
-    stage.server.start_again(&require_usual().unwrap());
+    stage.server.restart(&require_default().unwrap());
     // Pass the old revision, so that only the data reveals a new incarnation.
     let client = stage.server.client();
     for number in 0..410u32 {
@@ -446,10 +446,8 @@ fn the_last_backup_of_a_lost_cluster_stays_although_a_byte_of_it_is_damaged() {
 #[rstest::rstest]
 #[case::value(NEWEST_VALUE)]
 #[case::structure(BOLT_MAGIC)]
-fn a_damaged_byte_in_the_last_backup_is_not_taken_for_an_etcd_that_began_again(
-    #[case] bytes: &[u8],
-) {
-    let Some(stage) = Stage::set() else {
+fn corrupt_last_backup_is_not_mistaken_for_an_etcd_reset(#[case] bytes: &[u8]) {
+    let Some(stage) = CorruptionFixture::set() else {
         return;
     };
     let (repository, _) = stage.copy("damaged value");
@@ -486,8 +484,8 @@ fn a_damaged_byte_in_the_last_backup_is_not_taken_for_an_etcd_that_began_again(
 }
 
 #[test]
-fn who_restores_the_latest_backup_learns_of_a_newer_one_whose_record_is_damaged() {
-    let Some(stage) = Stage::set() else {
+fn restore_latest_reports_a_newer_backup_with_corrupt_metadata() {
+    let Some(stage) = CorruptionFixture::set() else {
         return;
     };
     let (repository, backups) = stage.copy("damaged record");

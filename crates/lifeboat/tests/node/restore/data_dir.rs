@@ -9,12 +9,14 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
-use test_support::etcd_binaries::{Version, find, require, require_dump_logs, require_usual};
-use test_support::etcd_client::Change;
-use test_support::etcd_server::{Prepared, Server};
+use test_support::etcd_binaries::{
+    EtcdMinorVersion, find, require, require_default, require_dump_logs,
+};
+use test_support::etcd_client::TxnOperation;
+use test_support::etcd_server::{PreparedMember, TestEtcd};
 
 /// Writes keys, deletions, a large value, a lease, a user and a role.
-fn fill_with_everything(server: &Server) {
+fn fill_with_everything(server: &TestEtcd) {
     fill(server, 1);
     let client = server.client();
     for number in 0..200u32 {
@@ -23,15 +25,15 @@ fn fill_with_everything(server: &Server) {
     client.delete(b"key-1", b"key-2");
     client.put(b"big", &vec![b'x'; 1_400_000]);
     client.grant_lease(0x1234, 3600);
-    client.transact([Change::Put(b"leased".to_vec(), b"1".to_vec(), 0x1234)]);
+    client.transact([TxnOperation::Put(b"leased".to_vec(), b"1".to_vec(), 0x1234)]);
     server.etcdctl_ok(&["role", "add", "root"]);
     server.etcdctl_ok(&["user", "add", "root:secret"]);
     server.etcdctl_ok(&["user", "grant-role", "root", "root"]);
 }
 
 /// Adds a learner, and waits until it has the data of `server`.
-fn gains_a_learner(server: &Server) {
-    let learner = Server::start_learner(server);
+fn gains_a_learner(server: &TestEtcd) {
+    let learner = TestEtcd::start_learner(server);
     let wanted = revision(server);
     let deadline = Instant::now() + Duration::from_secs(20);
     while revision(&learner) < wanted {
@@ -43,14 +45,20 @@ fn gains_a_learner(server: &Server) {
 }
 
 #[rstest]
-fn etcd_starts_from_what_is_restored_and_lives_on(
-    #[values(Version(3, 4), Version(3, 5), Version(3, 6), Version(3, 7))] version: Version,
+fn etcd_starts_and_operates_from_restored_data(
+    #[values(
+        EtcdMinorVersion(3, 4),
+        EtcdMinorVersion(3, 5),
+        EtcdMinorVersion(3, 6),
+        EtcdMinorVersion(3, 7)
+    )]
+    version: EtcdMinorVersion,
     #[values(false, true)] bump: bool,
 ) {
     let Some(binaries) = require(version) else {
         return;
     };
-    let source = Server::start(&binaries);
+    let source = TestEtcd::start(&binaries);
     fill_with_everything(&source);
     let compacted = revision(&source) / 2;
     source.client().compact(compacted);
@@ -86,7 +94,7 @@ fn etcd_starts_from_what_is_restored_and_lives_on(
         assert_eq!(now, before);
         assert_eq!(hash_kv(&server, before), hash);
     }
-    let count = |server: &Server| {
+    let count = |server: &TestEtcd| {
         let keys = server.etcdctl_ok(&["get", "", "--prefix", "--keys-only"]);
         keys.lines().filter(|line| !line.is_empty()).count()
     };
@@ -96,7 +104,7 @@ fn etcd_starts_from_what_is_restored_and_lives_on(
 
     assert_eq!(client.put(b"new", b"1"), now + 1);
     server.crash();
-    server.start_again(&binaries);
+    server.restart(&binaries);
     assert!(server.etcdctl_ok(&["get", "new"]).contains('1'));
     server.client().defragment();
     let again = server.snapshot("again.db", &[]);
@@ -109,10 +117,10 @@ fn etcd_starts_from_what_is_restored_and_lives_on(
 
 /// Reads a database's buckets, to compare `etcdutl`'s result with ours.
 fn buckets(db: &Path) -> BTreeMap<String, BTreeMap<Vec<u8>, Vec<u8>>> {
-    use etcd_file::bolt::{Bolt, Rewrite};
+    use etcd_file::bolt::{BoltFile, BoltRewrite};
     let file = std::fs::read(db).unwrap();
-    let bolt = Bolt::open(&file).unwrap();
-    let rewrite = Rewrite::of(&bolt).unwrap();
+    let bolt = BoltFile::open(&file).unwrap();
+    let rewrite = BoltRewrite::new(&bolt).unwrap();
     [
         "alarm",
         "auth",
@@ -133,11 +141,11 @@ fn buckets(db: &Path) -> BTreeMap<String, BTreeMap<Vec<u8>, Vec<u8>>> {
 
 /// Reads the records of a WAL.
 fn records(wal_dir: &Path) -> Vec<String> {
-    use etcd_file::raft::{Segment, WalWriter, read_wal};
-    let bytes = std::fs::read(wal_dir.join(WalWriter::FILE)).unwrap();
+    use etcd_file::raft::{WalSegment, WalWriter, read_wal};
+    let bytes = std::fs::read(wal_dir.join(WalWriter::FILE_NAME)).unwrap();
     let mut records = Vec::new();
-    let segment = Segment {
-        name: WalWriter::FILE.into(),
+    let segment = WalSegment {
+        name: WalWriter::FILE_NAME.into(),
         bytes: &bytes,
     };
     let end = read_wal(&[segment], &mut |record| {
@@ -152,14 +160,15 @@ fn records(wal_dir: &Path) -> Vec<String> {
 
 #[rstest]
 fn the_data_directory_is_that_of_etcdutl(
-    #[values(Version(3, 5), Version(3, 6), Version(3, 7))] version: Version,
+    #[values(EtcdMinorVersion(3, 5), EtcdMinorVersion(3, 6), EtcdMinorVersion(3, 7))]
+    version: EtcdMinorVersion,
     #[values(1, 3)] members: usize,
     #[values(false, true)] bump: bool,
 ) {
     let Some(binaries) = require(version) else {
         return;
     };
-    let source = Server::start(&binaries);
+    let source = TestEtcd::start(&binaries);
     fill_with_everything(&source);
     let snapshot = source.snapshot("s.db", &[]);
     let dir = TempDir::new().unwrap();
@@ -214,7 +223,7 @@ fn the_data_directory_is_that_of_etcdutl(
         file[file.len() - 2 - 4 - 2 - members * 10..].to_vec()
     };
     let (mine, their) = (metadata(&ours), metadata(&theirs));
-    if version < Version(3, 7) {
+    if version < EtcdMinorVersion(3, 7) {
         assert_eq!(mine, their);
     }
     // etcd's own tool reads the snapshot and the log, and then every record of the log.
@@ -248,22 +257,22 @@ fn the_data_directory_is_that_of_etcdutl(
 }
 
 #[test]
-fn three_members_from_one_snapshot_are_one_cluster_and_another_restore_is_not() {
-    let Some(binaries) = require_usual() else {
+fn members_form_one_cluster_only_within_the_same_restore() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let source = Server::start(&binaries);
+    let source = TestEtcd::start(&binaries);
     fill_with_everything(&source);
     let snapshot = source.snapshot("s.db", &[]);
     source.client().put(b"after", b"1");
     let later = source.snapshot("later.db", &[]);
-    let members: Vec<_> = (0..3).map(|_| Prepared::new(&binaries)).collect();
+    let members: Vec<_> = (0..3).map(|_| PreparedMember::new(&binaries)).collect();
     let cluster: Vec<_> = members
         .iter()
         .map(|member| format!("{}={}", member.name(), member.peer_url()))
         .collect();
     let cluster = cluster.join(",");
-    let restore = |member: &Prepared, data_dir: &Path, snapshot: &Path, more: &[&str]| {
+    let restore = |member: &PreparedMember, data_dir: &Path, snapshot: &Path, more: &[&str]| {
         let flags = [
             text(snapshot),
             "--data-dir",
@@ -318,7 +327,7 @@ fn three_members_from_one_snapshot_are_one_cluster_and_another_restore_is_not() 
     ];
     assert!(refused(&flags).1.contains("--bump-to-revision"));
 
-    let servers = Prepared::start(members);
+    let servers = PreparedMember::start(members);
     let now = servers[0].client().put(b"new", b"1");
     let deadline = Instant::now() + Duration::from_secs(20);
     while servers.iter().any(|server| revision(server) < now) {
@@ -330,14 +339,14 @@ fn three_members_from_one_snapshot_are_one_cluster_and_another_restore_is_not() 
 }
 
 #[test]
-fn a_restore_of_a_backup_is_proven_by_its_blocks_and_never_lets_revisions_fall() {
-    let Some(binaries) = require_usual() else {
+fn restore_verifies_blocks_and_never_lowers_the_revision() {
+    let Some(binaries) = require_default() else {
         return;
     };
     let dir = TempDir::new().unwrap();
     let repository = dir.path().join("backups");
     let at = ["--backup-path", text(&repository)];
-    let mut server = Server::start(&binaries);
+    let mut server = TestEtcd::start(&binaries);
     fill(&server, 1);
     let old = {
         assert!(backup_once(&server, &repository, &[]).status.success());
@@ -383,13 +392,14 @@ fn a_restore_of_a_backup_is_proven_by_its_blocks_and_never_lets_revisions_fall()
 }
 
 #[rstest]
-fn a_snapshot_that_was_raised_is_restored_by_etcdutl_without_flags(
-    #[values(Version(3, 5), Version(3, 6), Version(3, 7))] version: Version,
+fn etcdutl_restores_a_bumped_snapshot_without_flags(
+    #[values(EtcdMinorVersion(3, 5), EtcdMinorVersion(3, 6), EtcdMinorVersion(3, 7))]
+    version: EtcdMinorVersion,
 ) {
     let Some(binaries) = require(version) else {
         return;
     };
-    let source = Server::start(&binaries);
+    let source = TestEtcd::start(&binaries);
     fill_with_everything(&source);
     let snapshot = source.snapshot("s.db", &[]);
     let before = revision(&source);
@@ -405,7 +415,7 @@ fn a_snapshot_that_was_raised_is_restored_by_etcdutl_without_flags(
     assert!(refused(&flags).1.contains("exists"));
     let report = lifeboat(&["verify", "--output=json", text(&out)]);
     assert!(report.status.success(), "{}", told(&report));
-    let member = Prepared::new(&binaries);
+    let member = PreparedMember::new(&binaries);
     let output = Command::new(binaries.etcdutl.as_ref().unwrap())
         .args(["snapshot", "restore"])
         .arg(&out)
@@ -415,7 +425,7 @@ fn a_snapshot_that_was_raised_is_restored_by_etcdutl_without_flags(
         .output()
         .unwrap();
     assert!(output.status.success(), "{}", told(&output));
-    let server = Prepared::start(vec![member]).remove(0);
+    let server = PreparedMember::start(vec![member]).remove(0);
     assert_eq!(made["revision"], revision(&server));
     let output = server.etcdctl(&["get", "big", "--rev", &before.to_string()]);
     assert!(
@@ -428,10 +438,10 @@ fn a_snapshot_that_was_raised_is_restored_by_etcdutl_without_flags(
 
 #[test]
 fn a_database_that_was_cloned_while_etcd_wrote_is_restored() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let source = Server::start(&binaries);
+    let source = TestEtcd::start(&binaries);
     fill_with_everything(&source);
     let dir = TempDir::new().unwrap();
     let copy = dir.path().join("db");
@@ -446,17 +456,17 @@ fn a_database_that_was_cloned_while_etcd_wrote_is_restored() {
 
 #[test]
 fn an_empty_cluster_and_a_log_elsewhere_are_restored() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let source = Server::start(&binaries);
+    let source = TestEtcd::start(&binaries);
     let dir = TempDir::new().unwrap();
     // Use a private directory, so that other processes' files cannot affect the restore.
     let snapshot = dir.path().join("snapshots/s.db");
     std::fs::create_dir(dir.path().join("snapshots")).unwrap();
     std::fs::rename(source.snapshot("s.db", &[]), &snapshot).unwrap();
     let wal_dir = dir.path().join("log/wal");
-    let mut member = Prepared::new(&binaries);
+    let mut member = PreparedMember::new(&binaries);
     member.flag(&format!("--wal-dir={}", wal_dir.display()));
     let data_dir = member.data_dir();
     let own = member.flags();
@@ -470,7 +480,7 @@ fn an_empty_cluster_and_a_log_elsewhere_are_restored() {
     ];
     flags.extend(own.iter().map(String::as_str));
     restored(&flags);
-    let server = Prepared::start(vec![member]).remove(0);
+    let server = PreparedMember::start(vec![member]).remove(0);
     assert_eq!(revision(&server), 1_000_000_001);
     assert_eq!(server.client().put(b"a", b"1"), 1_000_000_002);
 }
@@ -478,14 +488,14 @@ fn an_empty_cluster_and_a_log_elsewhere_are_restored() {
 #[test]
 fn a_newer_etcd_starts_from_older_data() {
     for (from, to) in [
-        (Version(3, 4), Version(3, 5)),
-        (Version(3, 5), Version(3, 6)),
-        (Version(3, 6), Version(3, 7)),
+        (EtcdMinorVersion(3, 4), EtcdMinorVersion(3, 5)),
+        (EtcdMinorVersion(3, 5), EtcdMinorVersion(3, 6)),
+        (EtcdMinorVersion(3, 6), EtcdMinorVersion(3, 7)),
     ] {
         let (Some(older), Some(newer)) = (find(from), find(to)) else {
             continue;
         };
-        let source = Server::start(&older);
+        let source = TestEtcd::start(&older);
         fill(&source, 1);
         let snapshot = source.snapshot("s.db", &[]);
         let now = revision(&source);
@@ -497,11 +507,11 @@ fn a_newer_etcd_starts_from_older_data() {
 }
 
 #[test]
-fn parts_of_a_database_that_no_page_is_in_are_not_copied() {
-    let Some(binaries) = require_usual() else {
+fn unused_ranges_of_a_database_are_not_copied() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     let client = server.client();
     for number in 0..400u32 {
         client.put(format!("gone-{number:03}").as_bytes(), &vec![b'x'; 100_000]);
@@ -553,10 +563,10 @@ fn blocks(word: &str) -> Vec<String> {
 
 #[test]
 fn the_commands_of_the_page_run_as_they_are_printed() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     fill(&server, 1);
     let dir = TempDir::new().unwrap();
     let repository = dir.path().join("backups");

@@ -10,15 +10,15 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 use tempfile::TempDir;
-use test_support::etcd_binaries::{VERSIONS, Version, find, require_usual};
-use test_support::etcd_server::{Prepared, Server};
+use test_support::etcd_binaries::{EtcdMinorVersion, VERSIONS, find, require_default};
+use test_support::etcd_server::{PreparedMember, TestEtcd};
 
 #[test]
 fn what_can_not_be_restored_is_refused_and_nothing_is_touched() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let mut source = Server::start(&binaries);
+    let mut source = TestEtcd::start(&binaries);
     fill(&source, 1);
     let snapshot = source.snapshot("s.db", &[]);
     let dir = TempDir::new().unwrap();
@@ -121,8 +121,8 @@ fn what_can_not_be_restored_is_refused_and_nothing_is_touched() {
     source.stop();
     let corrupt = path("corrupt.db");
     let file = std::fs::read(&raw).unwrap();
-    let bolt = etcd_file::bolt::Bolt::open(&file).unwrap();
-    let mut rewrite = etcd_file::bolt::Rewrite::of(&bolt).unwrap();
+    let bolt = etcd_file::bolt::BoltFile::open(&file).unwrap();
+    let mut rewrite = etcd_file::bolt::BoltRewrite::new(&bolt).unwrap();
     let alarm = BTreeMap::from([(vec![8, 7, 16, 2], vec![])]);
     rewrite.replace(b"alarm", alarm).unwrap();
     let rewritten = rewrite.finish().unwrap();
@@ -152,7 +152,7 @@ fn listing(dir: &Path) -> Vec<PathBuf> {
 }
 
 /// Starts etcd on copies of directories that are not complete.
-fn assert_etcd_does_not_start(version: Version, data_dir: &Path, wal_dir: &Path) {
+fn assert_etcd_does_not_start(version: EtcdMinorVersion, data_dir: &Path, wal_dir: &Path) {
     let Some(binaries) = find(version) else {
         return;
     };
@@ -185,11 +185,11 @@ fn assert_etcd_does_not_start(version: Version, data_dir: &Path, wal_dir: &Path)
 }
 
 #[test]
-fn a_restore_that_is_killed_or_fails_at_any_step_leaves_nothing_that_etcd_starts_from() {
-    let Some(binaries) = require_usual() else {
+fn interrupted_restore_leaves_nothing_that_etcd_starts_from() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let source = Server::start(&binaries);
+    let source = TestEtcd::start(&binaries);
     source.client().put(b"a", b"1");
     let snapshot = source.snapshot("s.db", &[]);
     // Use tmpfs, because the test performs thousands of syncs.
@@ -271,10 +271,10 @@ fn a_restore_that_is_killed_or_fails_at_any_step_leaves_nothing_that_etcd_starts
 
 #[test]
 fn a_backup_with_one_flipped_byte_anywhere_is_refused() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let source = Server::start(&binaries);
+    let source = TestEtcd::start(&binaries);
     fill(&source, 1);
     let dir = TempDir::new().unwrap();
     let repository = dir.path().join("backups");
@@ -323,11 +323,11 @@ fn a_backup_with_one_flipped_byte_anywhere_is_refused() {
 }
 
 #[test]
-fn what_belongs_to_others_stays_and_two_restores_do_not_meet() {
-    let Some(binaries) = require_usual() else {
+fn restore_keeps_foreign_files_and_excludes_concurrent_restores() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let source = Server::start(&binaries);
+    let source = TestEtcd::start(&binaries);
     fill(&source, 30);
     let snapshot = source.snapshot("s.db", &[]);
     let snapshot = text(&snapshot);
@@ -394,10 +394,10 @@ fn what_belongs_to_others_stays_and_two_restores_do_not_meet() {
 
 #[test]
 fn the_owner_of_the_data_directory_gets_what_is_restored() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let source = Server::start(&binaries);
+    let source = TestEtcd::start(&binaries);
     let snapshot = source.snapshot("s.db", &[]);
     let dir = TempDir::new().unwrap();
     let [there, gone, wal] = ["there", "gone", "wal"].map(|name| dir.path().join(name));
@@ -428,11 +428,11 @@ fn the_owner_of_the_data_directory_gets_what_is_restored() {
 
 /// The old directory was renamed, as the documentation says, and etcd runs as its owner.
 #[test]
-fn files_that_etcd_cannot_read_are_never_left_without_a_word() {
-    let Some(binaries) = require_usual() else {
+fn restore_warns_if_etcd_could_not_read_the_files() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let source = Server::start(&binaries);
+    let source = TestEtcd::start(&binaries);
     let snapshot = source.snapshot("s.db", &[]);
     let dir = TempDir::new().unwrap();
     let old = dir.path().join("etcd.old");
@@ -464,13 +464,13 @@ fn files_that_etcd_cannot_read_are_never_left_without_a_word() {
 /// The root of an ext4 volume has `lost+found`, and other filesystems have snapshots there.
 #[test]
 fn volumes_that_are_mounted_already_take_the_data_and_the_log() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let source = Server::start(&binaries);
+    let source = TestEtcd::start(&binaries);
     fill(&source, 1);
     let snapshot = source.snapshot("s.db", &[]);
-    let mut member = Prepared::new(&binaries);
+    let mut member = PreparedMember::new(&binaries);
     let data_dir = member.data_dir();
     let dir = TempDir::new().unwrap();
     let wal_dir = dir.path().join("wal");
@@ -488,16 +488,16 @@ fn volumes_that_are_mounted_already_take_the_data_and_the_log() {
     restored(&flags);
     assert!(data_dir.join("lost+found").exists() && wal_dir.join("lost+found").exists());
     member.flag(&format!("--wal-dir={}", wal_dir.display()));
-    let restored = Prepared::start(vec![member]).remove(0);
+    let restored = PreparedMember::start(vec![member]).remove(0);
     restored.client().put(b"new", b"1");
 }
 
 #[test]
 fn the_same_restore_id_and_other_data_is_another_cluster() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let source = Server::start(&binaries);
+    let source = TestEtcd::start(&binaries);
     fill(&source, 1);
     let snapshot = source.snapshot("s.db", &[]);
     let dir = TempDir::new().unwrap();

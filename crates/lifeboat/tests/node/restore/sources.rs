@@ -13,33 +13,34 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tempfile::TempDir;
-use test_support::etcd_binaries::{Version, require, require_usual};
-use test_support::etcd_server::{Options, Server};
-use test_support::faulty_disk::{FaultyDisk, Filesystem};
+use test_support::etcd_binaries::{EtcdMinorVersion, require, require_default};
+use test_support::etcd_server::{TestEtcd, TestEtcdOptions};
+use test_support::faulty_disk::{FaultyDisk, FaultyDiskFormat};
 
 const BUMP: [&str; 2] = ["--bump-revision=1000000", "--mark-compacted"];
 
 #[rstest]
-fn a_snapshot_in_the_middle_of_a_compaction_is_restored_and_the_compaction_ends(
-    #[values(Version(3, 5), Version(3, 6), Version(3, 7))] version: Version,
+fn snapshot_taken_during_a_compaction_is_restored(
+    #[values(EtcdMinorVersion(3, 5), EtcdMinorVersion(3, 6), EtcdMinorVersion(3, 7))]
+    version: EtcdMinorVersion,
     #[values(false, true)] bump: bool,
 ) {
     let Some(binaries) = require(version) else {
         return;
     };
-    let prefix = if version < Version(3, 6) {
+    let prefix = if version < EtcdMinorVersion(3, 6) {
         "--experimental-compaction"
     } else {
         "--compaction"
     };
-    let options = Options {
+    let options = TestEtcdOptions {
         flags: vec![
             format!("{prefix}-batch-limit=10"),
             format!("{prefix}-sleep-interval=2s"),
         ],
-        ..Options::default()
+        ..TestEtcdOptions::default()
     };
-    let source = Server::start_with(&binaries, &options);
+    let source = TestEtcd::start_with(&binaries, &options);
     let client = source.client();
     for number in 0..300u32 {
         client.put(
@@ -78,14 +79,20 @@ fn a_snapshot_in_the_middle_of_a_compaction_is_restored_and_the_compaction_ends(
 }
 
 #[rstest]
-fn a_cluster_that_had_reached_its_quota_takes_writes_again_after_a_restore(
-    #[values(Version(3, 4), Version(3, 5), Version(3, 6), Version(3, 7))] version: Version,
+fn full_cluster_accepts_writes_after_a_restore(
+    #[values(
+        EtcdMinorVersion(3, 4),
+        EtcdMinorVersion(3, 5),
+        EtcdMinorVersion(3, 6),
+        EtcdMinorVersion(3, 7)
+    )]
+    version: EtcdMinorVersion,
     #[values(false, true)] bump: bool,
 ) {
     let Some(binaries) = require(version) else {
         return;
     };
-    let source = Server::start(&binaries);
+    let source = TestEtcd::start(&binaries);
     fill(&source, 1);
     let client = source.client();
     client.raise_no_space(client.member_id_and_revision().0);
@@ -105,23 +112,23 @@ fn a_cluster_that_had_reached_its_quota_takes_writes_again_after_a_restore(
 }
 
 #[test]
-fn latest_is_the_same_backup_for_every_command_and_never_that_of_an_etcd_that_began_empty() {
-    let Some(binaries) = require_usual() else {
+fn latest_is_consistent_across_commands_and_skips_a_reset_etcd() {
+    let Some(binaries) = require_default() else {
         return;
     };
     let dir = TempDir::new().unwrap();
     let repository = dir.path().join("backups");
     let at = ["--backup-path", text(&repository)];
-    let backup_of = |server: &Server| {
+    let backup_of = |server: &TestEtcd| {
         let output = backup_once(server, &repository, &[]);
         assert!(output.status.success(), "{}", told(&output));
         names(&repository, "backup")
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     fill(&server, 1);
     let best = backup_of(&server).remove(0);
     drop(server);
-    let last = backup_of(&Server::start(&binaries));
+    let last = backup_of(&TestEtcd::start(&binaries));
     let last = last.iter().find(|name| **name != best).unwrap();
     let data_dir = dir.path().join("etcd");
     let place = ["--data-dir", text(&data_dir), "--plan"];
@@ -182,13 +189,13 @@ fn latest_is_the_same_backup_for_every_command_and_never_that_of_an_etcd_that_be
 }
 
 #[test]
-fn a_snapshot_of_a_cluster_with_a_learner_becomes_a_cluster_without_it() {
-    let Some(binaries) = require_usual() else {
+fn restore_removes_learners() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let source = Server::start(&binaries);
+    let source = TestEtcd::start(&binaries);
     fill(&source, 1);
-    let learner = Server::start_learner(&source);
+    let learner = TestEtcd::start_learner(&source);
     let snapshot = source.snapshot("s.db", &[]);
     let now = revision(&source);
     // The learner's own database shows the same members.
@@ -211,10 +218,10 @@ fn a_snapshot_of_a_cluster_with_a_learner_becomes_a_cluster_without_it() {
 
 #[test]
 fn a_snapshot_can_have_a_path_with_any_bytes() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let source = Server::start(&binaries);
+    let source = TestEtcd::start(&binaries);
     source.client().put(b"key", b"value");
     let dir = TempDir::new().unwrap();
     let odd = dir.path().join(OsStr::from_bytes(b"b\xfcro"));
@@ -236,10 +243,10 @@ fn a_snapshot_can_have_a_path_with_any_bytes() {
 
 #[test]
 fn a_restore_says_whether_a_sha_256_is_missing_or_was_not_compared() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let source = Server::start(&binaries);
+    let source = TestEtcd::start(&binaries);
     source.client().put(b"key", b"value");
     let snapshot = source.snapshot("s.db", &[]);
     let mut bytes = std::fs::read(&snapshot).unwrap();
@@ -261,17 +268,17 @@ fn a_restore_says_whether_a_sha_256_is_missing_or_was_not_compared() {
 /// Backups that bypass the snapshot stream clone the database without pausing etcd.
 #[test]
 fn databases_that_are_cloned_while_etcd_writes_are_restored() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let Some(disk) = FaultyDisk::mount(Filesystem::Xfs, 600) else {
+    let Some(disk) = FaultyDisk::mount(FaultyDiskFormat::Xfs, 600) else {
         return;
     };
-    let options = Options {
+    let options = TestEtcdOptions {
         flags: vec![format!("--data-dir={}", disk.path().join("etcd").display())],
-        ..Options::default()
+        ..TestEtcdOptions::default()
     };
-    let source = Server::start_with(&binaries, &options);
+    let source = TestEtcd::start_with(&binaries, &options);
     let db = disk.path().join("etcd/member/snap/db");
     fill(&source, 1);
     let ended = AtomicBool::new(false);
@@ -306,13 +313,13 @@ fn databases_that_are_cloned_while_etcd_writes_are_restored() {
 
 #[test]
 fn a_disk_that_is_too_small_is_refused_and_nothing_is_left_on_it() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let Some(disk) = FaultyDisk::mount(Filesystem::Ext4, 64) else {
+    let Some(disk) = FaultyDisk::mount(FaultyDiskFormat::Ext4, 64) else {
         return;
     };
-    let source = Server::start(&binaries);
+    let source = TestEtcd::start(&binaries);
     fill(&source, 1);
     let snapshot = source.snapshot("s.db", &[]);
     disk.leave_free(4);
@@ -347,15 +354,15 @@ fn a_disk_that_is_too_small_is_refused_and_nothing_is_left_on_it() {
 }
 
 #[test]
-fn a_restore_can_be_practised_beside_the_cluster_as_the_page_says() {
+fn documented_restore_drill_works() {
     let can = Command::new("unshare").args(["--net", "true"]).status();
     if !can.is_ok_and(|status| status.success()) {
         return test_support::requirement::skip("no network of one's own: run as root");
     }
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     server.etcdctl_ok(&["put", "/registry/pods/shop/web", "value"]);
     let dir = TempDir::new().unwrap();
     let repository = dir.path().join("backups");
@@ -395,11 +402,11 @@ fn members_that_are_restored_with_one_token_begin_at_one_revision() {
     let Some(mut clock) = clock::Clock::new(dir.path()) else {
         return;
     };
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
     let backups = dir.path().join("backups");
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     server.client().put(b"key", b"value");
     let made = backup_once(&server, &backups, &[]);
     assert!(made.status.success(), "{}", told(&made));

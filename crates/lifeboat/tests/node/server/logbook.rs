@@ -6,8 +6,8 @@ use crate::support::node::{
 use serde_json::{Value, json};
 use std::path::Path;
 use tempfile::TempDir;
-use test_support::etcd_binaries::{Version, require, require_usual};
-use test_support::etcd_server::Server;
+use test_support::etcd_binaries::{EtcdMinorVersion, require, require_default};
+use test_support::etcd_server::TestEtcd;
 
 /// Returns the logbook's entries as JSON.
 fn lines(repository: &Path) -> Vec<Value> {
@@ -30,12 +30,15 @@ fn kinds(repository: &Path) -> Vec<String> {
 
 #[test]
 fn backups_failures_restores_and_a_new_etcd_are_in_the_logbook() {
-    let (Some(old), Some(new)) = (require(Version(3, 5)), require(Version(3, 6))) else {
+    let (Some(old), Some(new)) = (
+        require(EtcdMinorVersion(3, 5)),
+        require(EtcdMinorVersion(3, 6)),
+    ) else {
         return;
     };
     let dir = TempDir::new().unwrap();
     let repository = dir.path().join("backups");
-    let server = Server::start(&old);
+    let server = TestEtcd::start(&old);
     for number in 0..30 {
         let client = server.client();
         client.put(
@@ -126,11 +129,11 @@ fn backups_failures_restores_and_a_new_etcd_are_in_the_logbook() {
 }
 
 #[test]
-fn a_logbook_that_cannot_be_written_costs_no_backup_and_is_said_once() {
-    let Some(binaries) = require_usual() else {
+fn unwritable_logbook_warns_once_without_failing_the_backup() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     let dir = TempDir::new().unwrap();
     let repository = dir.path().join("backups");
     std::fs::create_dir_all(repository.join(".logbook.jsonl")).unwrap();
@@ -147,10 +150,10 @@ fn a_logbook_that_cannot_be_written_costs_no_backup_and_is_said_once() {
 
 #[test]
 fn a_full_disk_leaves_the_logbook_readable() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     let dir = TempDir::new().unwrap();
     let Some(disk) = SmallDisk::mount(dir.path(), 8) else {
         return;

@@ -2,15 +2,15 @@
 
 use crate::support::node;
 use crate::support::node::{
-    Agent, backup_once, command, http_get, lifeboat, names, text, told, wait_until,
+    BackupServerProcess, backup_once, command, http_get, lifeboat, names, text, told, wait_until,
 };
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use tempfile::TempDir;
-use test_support::etcd_binaries::require_usual;
-use test_support::etcd_server::Server;
+use test_support::etcd_binaries::require_default;
+use test_support::etcd_server::TestEtcd;
 
 fn deploy(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -34,16 +34,16 @@ fn needs(program: &str) -> bool {
 }
 
 #[test]
-fn metrics_say_what_was_made_and_what_is_kept() {
-    let Some(binaries) = require_usual() else {
+fn metrics_report_backups_taken_and_retained() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     server.client().put(b"key", b"value");
     let dir = TempDir::new().unwrap();
     let repository = dir.path().join("backups");
     assert!(backup_once(&server, &repository, &[]).status.success());
-    let mut agent = Agent::start(&server, &repository, &["--schedule", "@every 1s"]);
+    let mut agent = BackupServerProcess::start(&server, &repository, &["--schedule", "@every 1s"]);
     let metrics = wait_until("three backups in the metrics", || {
         let (status, metrics) = agent.get("/metrics");
         assert_eq!(status, 200);
@@ -107,14 +107,14 @@ fn metrics_say_what_was_made_and_what_is_kept() {
 }
 
 #[test]
-fn without_a_proven_backup_a_server_is_not_ready_and_says_why() {
-    let Some(binaries) = require_usual() else {
+fn server_is_not_ready_without_a_verified_backup() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let mut server = Server::start(&binaries);
+    let mut server = TestEtcd::start(&binaries);
     server.stop();
     let dir = TempDir::new().unwrap();
-    let mut agent = Agent::start(
+    let mut agent = BackupServerProcess::start(
         &server,
         &dir.path().join("backups"),
         &["--schedule", "@every 2s"],
@@ -136,19 +136,20 @@ fn without_a_proven_backup_a_server_is_not_ready_and_says_why() {
 }
 
 #[test]
-fn after_a_restart_the_newest_proven_backup_is_known_at_once() {
-    let Some(binaries) = require_usual() else {
+fn newest_verified_backup_is_known_right_after_a_restart() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     let dir = TempDir::new().unwrap();
     let repository = dir.path().join("backups");
-    let mut agent = Agent::start(&server, &repository, &["--schedule", "@yearly"]);
+    let mut agent = BackupServerProcess::start(&server, &repository, &["--schedule", "@yearly"]);
     agent.wait_for("backup completed");
     agent.terminate();
     let again = TempDir::new().unwrap();
     let flags = ["--schedule", "@yearly"];
-    let mut agent = Agent::start_logging_in(&server, &repository, again.path(), &flags);
+    let mut agent =
+        BackupServerProcess::start_logging_in(&server, &repository, again.path(), &flags);
     let made = wait_until("the newest backup", || {
         let (_, metrics) = agent.get("/metrics");
         value(&metrics, "etcd_lifeboat_last_success_timestamp_seconds")
@@ -162,10 +163,10 @@ fn after_a_restart_the_newest_proven_backup_is_known_at_once() {
 
 #[test]
 fn another_cluster_shows_until_its_predecessors_backups_are_removed() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let old = Server::start(&binaries);
+    let old = TestEtcd::start(&binaries);
     let new = node::another_cluster(&binaries);
     old.client().put(b"/registry/configmaps/shop/web", b"old");
     new.client().put(b"/registry/configmaps/shop/web", b"new");
@@ -173,7 +174,7 @@ fn another_cluster_shows_until_its_predecessors_backups_are_removed() {
     let repository = dir.path().join("backups");
     assert!(backup_once(&old, &repository, &[]).status.success());
     let before = names(&repository, "backup").remove(0);
-    let mut agent = Agent::start(&new, &repository, &["--schedule", "@every 1s"]);
+    let mut agent = BackupServerProcess::start(&new, &repository, &["--schedule", "@every 1s"]);
     let changed = |expected: f64| {
         wait_until("the change of the cluster", || {
             let (_, metrics) = agent.get("/metrics");
@@ -187,11 +188,11 @@ fn another_cluster_shows_until_its_predecessors_backups_are_removed() {
 }
 
 #[test]
-fn a_port_that_somebody_else_has_is_told_and_backups_go_on() {
-    let Some(binaries) = require_usual() else {
+fn port_in_use_is_logged_and_backups_continue() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap().to_string();
     let dir = TempDir::new().unwrap();
@@ -211,7 +212,7 @@ fn a_port_that_somebody_else_has_is_told_and_backups_go_on() {
     .stderr(std::fs::File::create(&log_path).unwrap())
     .spawn()
     .unwrap();
-    let mut agent = Agent {
+    let mut agent = BackupServerProcess {
         child,
         log: log_path,
     };
@@ -224,11 +225,11 @@ fn a_port_that_somebody_else_has_is_told_and_backups_go_on() {
 }
 
 #[test]
-fn connections_that_say_nothing_do_not_use_up_the_files_that_backups_need() {
-    let Some(binaries) = require_usual() else {
+fn idle_connections_do_not_exhaust_file_descriptors() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     let dir = TempDir::new().unwrap();
     let repository = dir.path().join("backups");
     let few_files = |command: &mut Command| {
@@ -239,7 +240,8 @@ fn connections_that_say_nothing_do_not_use_up_the_files_that_backups_need() {
         *command = limited;
     };
     let flags = ["--schedule", "@every 1s"];
-    let mut agent = Agent::start_as(few_files, &server, &repository, dir.path(), &flags);
+    let mut agent =
+        BackupServerProcess::start_as(few_files, &server, &repository, dir.path(), &flags);
     let log = agent.wait_for("metrics on http://");
     let address = log.split("metrics on http://").nth(1).unwrap();
     let address = address.split('/').next().unwrap();
@@ -326,16 +328,16 @@ impl Drop for Prometheus {
 
 #[test]
 fn a_real_prometheus_reads_a_real_server_and_its_alerts_follow() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
     if !needs("prometheus") {
         return;
     }
-    let mut server = Server::start(&binaries);
+    let mut server = TestEtcd::start(&binaries);
     let dir = TempDir::new().unwrap();
     let repository = dir.path().join("backups");
-    let mut agent = Agent::start(&server, &repository, &["--schedule", "@every 1s"]);
+    let mut agent = BackupServerProcess::start(&server, &repository, &["--schedule", "@every 1s"]);
     agent.wait_for("backup completed");
     let log = agent.wait_for("metrics on http://");
     let target = log.split("metrics on http://").nth(1).unwrap();
@@ -429,10 +431,10 @@ fn dashboard_expressions() -> Vec<String> {
 
 #[test]
 fn the_dashboard_and_the_alerts_use_metrics_that_there_are() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     // Without a change, there is no change log.
     server.client().put(b"key", b"value");
     let dir = TempDir::new().unwrap();
@@ -440,7 +442,7 @@ fn the_dashboard_and_the_alerts_use_metrics_that_there_are() {
     let key = lifeboat(&["offsite", "keygen", &at("private")]);
     std::fs::write(at("public"), key.stdout).unwrap();
     std::fs::create_dir(at("copies")).unwrap();
-    let mut agent = Agent::start(
+    let mut agent = BackupServerProcess::start(
         &server,
         &dir.path().join("backups"),
         &[

@@ -3,24 +3,24 @@
 
 use crate::support::node;
 use crate::support::node::{
-    Agent, SmallDisk, assert_all_whole, backup_once, command, fill, lifeboat, names, of_origin,
-    text, told, wait_until,
+    BackupServerProcess, SmallDisk, assert_all_whole, backup_once, command, fill, lifeboat, names,
+    of_origin, text, told, wait_until,
 };
 use std::process::Command;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
-use test_support::etcd_binaries::require_usual;
-use test_support::etcd_server::{Options, Server};
+use test_support::etcd_binaries::require_default;
+use test_support::etcd_server::{TestEtcd, TestEtcdOptions};
 
 #[test]
-fn three_verified_backups_are_kept_and_sigterm_ends_it_within_five_seconds() {
-    let Some(binaries) = require_usual() else {
+fn server_retains_three_backups_and_exits_promptly_on_sigterm() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     let dir = TempDir::new().unwrap();
     let repository = dir.path().join("backups");
-    let mut agent = Agent::start(&server, &repository, &["--schedule", "@every 1s"]);
+    let mut agent = BackupServerProcess::start(&server, &repository, &["--schedule", "@every 1s"]);
     let log = wait_until("more backups than are kept", || {
         let log = agent.log();
         (log.matches("removed ").count() > 3).then_some(log)
@@ -36,15 +36,16 @@ fn three_verified_backups_are_kept_and_sigterm_ends_it_within_five_seconds() {
 
 #[test]
 fn sigterm_in_mid_run_ends_it_within_five_seconds_and_leaves_nothing() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     fill(&server, 100);
     let dir = TempDir::new().unwrap();
     let repository = dir.path().join("backups");
     for wait_ms in [0, 200, 500] {
-        let mut agent = Agent::start(&server, &repository, &["--schedule", "@every 1s"]);
+        let mut agent =
+            BackupServerProcess::start(&server, &repository, &["--schedule", "@every 1s"]);
         wait_until("a run", || names(&repository, "partial").pop());
         std::thread::sleep(Duration::from_millis(wait_ms));
         assert_eq!(agent.terminate(), Some(0));
@@ -54,8 +55,8 @@ fn sigterm_in_mid_run_ends_it_within_five_seconds_and_leaves_nothing() {
 }
 
 #[test]
-fn a_clock_that_jumps_an_hour_each_way_neither_stops_nor_doubles_the_backups() {
-    let Some(binaries) = require_usual() else {
+fn clock_jumps_neither_stop_nor_duplicate_backups() {
+    let Some(binaries) = require_default() else {
         return;
     };
     let library = std::fs::read_dir("/usr/lib")
@@ -67,7 +68,7 @@ fn a_clock_that_jumps_an_hour_each_way_neither_stops_nor_doubles_the_backups() {
         test_support::requirement::skip("no library to change a clock: install Debian's faketime");
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     fill(&server, 1);
     let dir = TempDir::new().unwrap();
     let repository = dir.path().join("backups");
@@ -81,7 +82,8 @@ fn a_clock_that_jumps_an_hour_each_way_neither_stops_nor_doubles_the_backups() {
             .env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
     };
     let flags = ["--schedule", "@every 2s", "--type", "None"];
-    let mut agent = Agent::start_as(on_a_wrong_clock, &server, &repository, dir.path(), &flags);
+    let mut agent =
+        BackupServerProcess::start_as(on_a_wrong_clock, &server, &repository, dir.path(), &flags);
     for jump in ["+0\n", "+3600\n", "-3600\n"] {
         std::fs::write(&offset, jump).unwrap();
         let before = names(&repository, "backup").len();
@@ -108,20 +110,20 @@ fn a_clock_that_jumps_an_hour_each_way_neither_stops_nor_doubles_the_backups() {
 }
 
 #[test]
-fn a_member_that_is_down_is_told_and_the_server_goes_on() {
-    let Some(binaries) = require_usual() else {
+fn unreachable_member_is_logged_and_the_server_continues() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
-    let nobody = Options {
+    let server = TestEtcd::start(&binaries);
+    let nobody = TestEtcdOptions {
         flags: Vec::new(),
-        ..Options::default()
+        ..TestEtcdOptions::default()
     };
-    let mut other = Server::start_with(&binaries, &nobody);
+    let mut other = TestEtcd::start_with(&binaries, &nobody);
     other.stop();
     let dir = TempDir::new().unwrap();
     let repository = dir.path().join("backups");
-    let mut agent = Agent::start(&other, &repository, &["--schedule", "@every 2s"]);
+    let mut agent = BackupServerProcess::start(&other, &repository, &["--schedule", "@every 2s"]);
     let log = agent.wait_for("failures=2");
     assert!(
         log.contains("cannot connect to") && log.contains("refused"),
@@ -135,11 +137,11 @@ fn a_member_that_is_down_is_told_and_the_server_goes_on() {
 }
 
 #[test]
-fn a_server_that_is_killed_at_any_moment_leaves_nothing_half_made_and_loses_nothing() {
-    let Some(binaries) = require_usual() else {
+fn killed_server_leaves_no_partial_backup_and_loses_none() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     fill(&server, 20);
     let dir = TempDir::new().unwrap();
     let repository = dir.path().join("backups");
@@ -154,7 +156,8 @@ fn a_server_that_is_killed_at_any_moment_leaves_nothing_half_made_and_loses_noth
             break;
         }
         let before = names(&repository, "backup");
-        let mut agent = Agent::start(&server, &repository, &["--schedule", "@every 1s"]);
+        let mut agent =
+            BackupServerProcess::start(&server, &repository, &["--schedule", "@every 1s"]);
         wait_until("a run", || names(&repository, "partial").pop());
         let later = 200 * step.saturating_sub(16);
         std::thread::sleep(Duration::from_millis(25 * step + later));
@@ -185,15 +188,15 @@ fn a_server_that_is_killed_at_any_moment_leaves_nothing_half_made_and_loses_noth
 }
 
 #[test]
-fn a_disk_that_fills_up_in_mid_run_is_told_and_the_run_after_it_succeeds() {
-    let Some(binaries) = require_usual() else {
+fn full_disk_fails_one_run_and_a_later_one_succeeds() {
+    let Some(binaries) = require_default() else {
         return;
     };
     let dir = TempDir::new().unwrap();
     let Some(disk) = SmallDisk::mount(dir.path(), 200) else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     fill(&server, 40);
     let repository = disk.0.join("backups");
     assert!(backup_once(&server, &repository, &[]).status.success());
@@ -203,7 +206,7 @@ fn a_disk_that_fills_up_in_mid_run_is_told_and_the_run_after_it_succeeds() {
     let log_dir = dir.path().join("logs");
     std::fs::create_dir(&log_dir).unwrap();
     let flags = ["--schedule", "@every 1s", "--min-free", "0"];
-    let mut agent = Agent::start_logging_in(&server, &repository, &log_dir, &flags);
+    let mut agent = BackupServerProcess::start_logging_in(&server, &repository, &log_dir, &flags);
     // Suspend the server while it writes, fill the disk, and resume it.
     let in_the_middle =
         || node::partial_bytes(&repository).filter(|bytes| (1..30 << 20).contains(bytes));
@@ -236,15 +239,15 @@ fn a_disk_that_fills_up_in_mid_run_is_told_and_the_run_after_it_succeeds() {
 
 #[test]
 fn two_servers_on_one_repository_do_not_get_into_each_others_way() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     fill(&server, 5);
     let dir = TempDir::new().unwrap();
     let repository = dir.path().join("backups");
-    let mut agents =
-        [0, 1].map(|_| Agent::start(&server, &repository, &["--schedule", "@every 1s"]));
+    let mut agents = [0, 1]
+        .map(|_| BackupServerProcess::start(&server, &repository, &["--schedule", "@every 1s"]));
     agents[0].wait_for("removed ");
     for agent in &mut agents {
         assert_eq!(agent.terminate(), Some(0));
@@ -257,21 +260,22 @@ fn two_servers_on_one_repository_do_not_get_into_each_others_way() {
 
 /// Only the server in a pod reports to the cluster.
 #[test]
-fn a_service_of_the_node_gives_way_to_the_server_in_a_pod_and_takes_over_when_that_ends() {
-    let Some(binaries) = require_usual() else {
+fn node_service_yields_to_the_pod_server_until_it_exits() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     let dir = TempDir::new().unwrap();
     let repository = dir.path().join("backups");
     let often = ["--schedule", "@every 1s"];
-    let service = Agent::start(&server, &repository, &often);
+    let service = BackupServerProcess::start(&server, &repository, &often);
     service.wait_for("backup completed");
     let log_dir = TempDir::new().unwrap();
     let in_pod = |command: &mut Command| {
         command.env("KUBERNETES_SERVICE_HOST", "127.0.0.1");
     };
-    let mut pod = Agent::start_as(in_pod, &server, &repository, log_dir.path(), &often);
+    let mut pod =
+        BackupServerProcess::start_as(in_pod, &server, &repository, log_dir.path(), &often);
     pod.wait_for("backup completed");
     let log = service.wait_for("another backup server is backing up this node");
     assert_eq!(pod.terminate(), Some(0));
@@ -282,40 +286,41 @@ fn a_service_of_the_node_gives_way_to_the_server_in_a_pod_and_takes_over_when_th
 }
 
 #[test]
-fn a_service_that_cannot_reach_etcd_gives_way_to_the_server_in_a_pod_that_can() {
-    let Some(binaries) = require_usual() else {
+fn failing_node_service_yields_to_the_pod_server() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
-    let mut unreachable = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
+    let mut unreachable = TestEtcd::start(&binaries);
     unreachable.stop();
     let dir = TempDir::new().unwrap();
     let repository = dir.path().join("backups");
     let often = ["--schedule", "@every 1s"];
-    let service = Agent::start(&unreachable, &repository, &often);
+    let service = BackupServerProcess::start(&unreachable, &repository, &often);
     service.wait_for("backup failed");
     let log_dir = TempDir::new().unwrap();
     let in_pod = |command: &mut Command| {
         command.env("KUBERNETES_SERVICE_HOST", "127.0.0.1");
     };
-    let pod = Agent::start_as(in_pod, &server, &repository, log_dir.path(), &often);
+    let pod = BackupServerProcess::start_as(in_pod, &server, &repository, log_dir.path(), &often);
     pod.wait_for("backup completed");
     service.wait_for("another backup server is backing up this node");
 }
 
 #[test]
-fn a_bug_in_what_a_server_does_beside_its_backups_ends_none_of_them() {
-    let Some(binaries) = require_usual() else {
+fn crashed_background_task_does_not_stop_backups() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     let dir = TempDir::new().unwrap();
     let repository = dir.path().join("backups");
     let with_bugs = |command: &mut Command| {
         command.env("LIFEBOAT_TEST_BUG_BESIDE_BACKUPS", "1");
     };
     let often = ["--schedule", "@every 1s"];
-    let mut agent = Agent::start_as(with_bugs, &server, &repository, dir.path(), &often);
+    let mut agent =
+        BackupServerProcess::start_as(with_bugs, &server, &repository, dir.path(), &often);
     wait_until("backups", || {
         (agent.log().matches("backup completed").count() > 2).then_some(())
     });
@@ -327,42 +332,43 @@ fn a_bug_in_what_a_server_does_beside_its_backups_ends_none_of_them() {
 }
 
 #[test]
-fn a_server_that_could_not_lock_the_repository_at_its_start_locks_it_later() {
-    let Some(binaries) = require_usual() else {
+fn server_retries_a_lock_that_failed_at_startup() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     let dir = TempDir::new().unwrap();
     let repository = dir.path().join("backups");
     let in_the_way = repository.join(".server");
     std::fs::create_dir_all(&repository).unwrap();
     std::os::unix::fs::symlink("/nowhere", &in_the_way).unwrap();
     let often = ["--schedule", "@every 1s"];
-    let agent = Agent::start(&server, &repository, &often);
+    let agent = BackupServerProcess::start(&server, &repository, &often);
     agent.wait_for("cannot acquire the lock that prevents two backup servers from running");
     agent.wait_for("backup completed");
     std::fs::remove_file(&in_the_way).unwrap();
     wait_until("the lock", || in_the_way.is_file().then_some(()));
     let log_dir = TempDir::new().unwrap();
-    let second = Agent::start_logging_in(&server, &repository, log_dir.path(), &often);
+    let second =
+        BackupServerProcess::start_logging_in(&server, &repository, log_dir.path(), &often);
     second.wait_for("another backup server is backing up this node");
 }
 
 #[test]
-fn a_new_cluster_id_is_reported_and_the_newest_backup_of_the_old_cluster_stays() {
-    let Some(binaries) = require_usual() else {
+fn new_cluster_id_is_reported_and_the_old_backup_is_retained() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let old = Server::start(&binaries);
+    let old = TestEtcd::start(&binaries);
     old.client().put(b"key", b"value");
     let new = node::another_cluster(&binaries);
     let dir = TempDir::new().unwrap();
     let repository = dir.path().join("backups");
-    let mut agent = Agent::start(&old, &repository, &["--schedule", "@every 1s"]);
+    let mut agent = BackupServerProcess::start(&old, &repository, &["--schedule", "@every 1s"]);
     agent.wait_for("removed ");
     agent.terminate();
     let old_lineage = names(&repository, "backup");
-    let mut agent = Agent::start(&new, &repository, &["--schedule", "@every 1s"]);
+    let mut agent = BackupServerProcess::start(&new, &repository, &["--schedule", "@every 1s"]);
     let log = wait_until("three backups of the new cluster and one that goes", || {
         let log = agent.log();
         (log.matches("removed ").count() > old_lineage.len() + 1).then_some(log)
@@ -375,11 +381,11 @@ fn a_new_cluster_id_is_reported_and_the_newest_backup_of_the_old_cluster_stays()
 }
 
 #[test]
-fn an_etcd_that_begins_again_with_nothing_does_not_push_the_newest_backup_from_before_out() {
-    let Some(binaries) = require_usual() else {
+fn etcd_reset_does_not_evict_the_last_earlier_backup() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let mut server = Server::start(&binaries);
+    let mut server = TestEtcd::start(&binaries);
     for number in 0..9 {
         server
             .client()
@@ -387,7 +393,7 @@ fn an_etcd_that_begins_again_with_nothing_does_not_push_the_newest_backup_from_b
     }
     let dir = TempDir::new().unwrap();
     let repository = dir.path().join("backups");
-    let mut agent = Agent::start(&server, &repository, &["--schedule", "@every 1s"]);
+    let mut agent = BackupServerProcess::start(&server, &repository, &["--schedule", "@every 1s"]);
     agent.wait_for("removed ");
     agent.terminate();
     let before = names(&repository, "backup");
@@ -395,8 +401,8 @@ fn an_etcd_that_begins_again_with_nothing_does_not_push_the_newest_backup_from_b
     server.stop();
     let member = server.db();
     std::fs::remove_dir_all(member.ancestors().nth(2).unwrap()).unwrap();
-    server.start_again(&binaries);
-    let mut agent = Agent::start(&server, &repository, &["--schedule", "@every 1s"]);
+    server.restart(&binaries);
+    let mut agent = BackupServerProcess::start(&server, &repository, &["--schedule", "@every 1s"]);
     let log = wait_until("backups of the empty etcd that replace one another", || {
         let log = agent.log();
         (log.matches("removed ").count() > before.len() + 1).then_some(log)
@@ -411,7 +417,7 @@ fn an_etcd_that_begins_again_with_nothing_does_not_push_the_newest_backup_from_b
 
 #[test]
 fn certificates_that_rotate_between_runs_are_read_again() {
-    let Some(server) = Server::usual_with_tls() else {
+    let Some(server) = TestEtcd::start_default_with_tls() else {
         return;
     };
     let pki = server.pki.as_ref().unwrap();
@@ -432,7 +438,7 @@ fn certificates_that_rotate_between_runs_are_read_again() {
         "--key",
         text(&key),
     ];
-    let mut agent = Agent::start(&server, &repository, &flags);
+    let mut agent = BackupServerProcess::start(&server, &repository, &flags);
     agent.wait_for("the member may have rejected the client certificate");
     std::fs::copy(&pki.client_cert, &cert).unwrap();
     std::fs::copy(&pki.client_key, &key).unwrap();
@@ -483,7 +489,7 @@ fn a_server_that_is_not_enabled_idles_until_it_is_stopped() {
     .stderr(log)
     .spawn()
     .unwrap();
-    let mut agent = Agent {
+    let mut agent = BackupServerProcess {
         child,
         log: dir.path().join("log"),
     };
@@ -493,11 +499,11 @@ fn a_server_that_is_not_enabled_idles_until_it_is_stopped() {
 }
 
 #[test]
-fn a_certificate_that_never_comes_is_a_failed_run_and_holds_neither_health_nor_the_way_out() {
-    let Some(binaries) = require_usual() else {
+fn blocked_certificate_read_fails_only_the_backup_run() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     let dir = TempDir::new().unwrap();
     let pipe = dir.path().join("ca.crt");
     let made = Command::new("mkfifo").arg(&pipe).status();
@@ -514,7 +520,7 @@ fn a_certificate_that_never_comes_is_a_failed_run_and_holds_neither_health_nor_t
     ];
     let mut command = command(&[&["backup-server"][..], &flags, &more].concat());
     let child = command.stderr(node::log_file(&log)).spawn().unwrap();
-    let mut agent = Agent { child, log };
+    let mut agent = BackupServerProcess { child, log };
     agent.wait_for("reason=\"member\"");
     assert_eq!(agent.get("/healthz").0, 200);
     assert_eq!(agent.terminate(), Some(0));

@@ -10,9 +10,9 @@ use crate::support::node::{
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use test_support::etcd_binaries::require_usual;
-use test_support::etcd_server::Server;
-use test_support::faulty_disk::{FaultyDisk, Filesystem};
+use test_support::etcd_binaries::require_default;
+use test_support::etcd_server::TestEtcd;
+use test_support::faulty_disk::{FaultyDisk, FaultyDiskFormat};
 
 const TWO_DAYS: i64 = 96 * HALF_AN_HOUR;
 
@@ -24,23 +24,23 @@ const SELDOM: [&str; 4] = [
     "--keep-daily=0",
 ];
 
-struct Scene {
+struct ScrubFixture {
     logs: tempfile::TempDir,
     clock: Clock,
     disk: FaultyDisk,
-    server: Server,
+    server: TestEtcd,
     repository: PathBuf,
 }
 
-impl Scene {
-    fn new() -> Option<Scene> {
+impl ScrubFixture {
+    fn new() -> Option<ScrubFixture> {
         let logs = tempfile::TempDir::new().unwrap();
         let clock = Clock::new(logs.path())?;
-        let disk = FaultyDisk::mount(Filesystem::Xfs, 700)?;
+        let disk = FaultyDisk::mount(FaultyDiskFormat::Xfs, 700)?;
         // etcd's data, which has identical blocks, is on another disk.
-        let server = Server::start(&require_usual()?);
+        let server = TestEtcd::start(&require_default()?);
         fill_with_packed_noise(&server, 8);
-        Some(Scene {
+        Some(ScrubFixture {
             repository: disk.path().join("backups"),
             logs,
             clock,
@@ -75,8 +75,8 @@ fn damaged(repository: &Path) -> Vec<String> {
 }
 
 #[test]
-fn a_block_that_the_disk_has_damaged_is_written_again_from_another_backup() {
-    let Some(mut scene) = Scene::new() else {
+fn corrupt_block_is_repaired_from_another_backup() {
+    let Some(mut scene) = ScrubFixture::new() else {
         return;
     };
     let first = scene.back_up();
@@ -91,7 +91,7 @@ fn a_block_that_the_disk_has_damaged_is_written_again_from_another_backup() {
     assert!(copied.unwrap().success());
     scene.damage(&first);
     scene.clock.move_by(TWO_DAYS);
-    let Scene {
+    let ScrubFixture {
         clock,
         server,
         repository,
@@ -111,8 +111,8 @@ fn a_block_that_the_disk_has_damaged_is_written_again_from_another_backup() {
 }
 
 #[test]
-fn damaged_backups_no_longer_count_until_a_later_one_has_what_they_lack() {
-    let Some(mut scene) = Scene::new() else {
+fn corrupt_backups_do_not_count_until_repaired() {
+    let Some(mut scene) = ScrubFixture::new() else {
         return;
     };
     let both = [scene.back_up(), scene.back_up()];
@@ -152,8 +152,8 @@ fn damaged_backups_no_longer_count_until_a_later_one_has_what_they_lack() {
 }
 
 #[test]
-fn a_damaged_copy_on_a_volume_is_written_again_from_another_copy() {
-    let Some(mut scene) = Scene::new() else {
+fn corrupt_volume_backup_is_repaired_from_another_one() {
+    let Some(mut scene) = ScrubFixture::new() else {
         return;
     };
     let first = scene.back_up();

@@ -3,21 +3,21 @@
 use crate::support::node::clock::{Clock, HALF_AN_HOUR};
 use crate::support::node::restore::{revision, start_restored};
 use crate::support::node::{
-    Agent, assert_all_whole, fill_with_noise, lifeboat, names, of_origin, text, told,
+    BackupServerProcess, assert_all_whole, fill_with_noise, lifeboat, names, of_origin, text, told,
 };
 use std::path::Path;
 use std::time::{Duration, Instant};
-use test_support::etcd_binaries::require_usual;
-use test_support::etcd_server::{Options, Server};
-use test_support::faulty_disk::{FaultyDisk, Filesystem};
-use test_support::requirement::patience;
+use test_support::etcd_binaries::require_default;
+use test_support::etcd_server::{TestEtcd, TestEtcdOptions};
+use test_support::faulty_disk::{FaultyDisk, FaultyDiskFormat};
+use test_support::requirement::scaled_timeout;
 
 const MIB: u64 = 1 << 20;
 
 /// Waits for a new backup.
-fn wait_for_one(repository: &Path, agent: &Agent) {
+fn wait_for_one(repository: &Path, agent: &BackupServerProcess) {
     let before = names(repository, "backup").first().cloned();
-    let deadline = Instant::now() + patience(Duration::from_secs(30));
+    let deadline = Instant::now() + scaled_timeout(Duration::from_secs(30));
     while names(repository, "backup").first() == before.as_ref() {
         assert!(Instant::now() < deadline, "no backup: {}", agent.log());
         std::thread::sleep(Duration::from_millis(50));
@@ -32,23 +32,23 @@ fn hours(repository: &Path) -> Vec<String> {
         .collect()
 }
 
-fn server_on(disk: &FaultyDisk, mib: usize) -> Option<Server> {
-    let options = Options {
+fn server_on(disk: &FaultyDisk, mib: usize) -> Option<TestEtcd> {
+    let options = TestEtcdOptions {
         disk: Some(disk.path().into()),
-        ..Options::default()
+        ..TestEtcdOptions::default()
     };
-    let server = Server::start_with(&require_usual()?, &options);
+    let server = TestEtcd::start_with(&require_default()?, &options);
     fill_with_noise(&server, mib);
     Some(server)
 }
 
 #[test]
-fn the_first_backup_of_each_hour_stays_and_costs_only_what_has_changed() {
+fn first_backup_of_each_hour_is_retained_and_shares_blocks() {
     let logs = tempfile::TempDir::new().unwrap();
     let Some(mut clock) = Clock::new(logs.path()) else {
         return;
     };
-    let Some(disk) = FaultyDisk::mount(Filesystem::Xfs, 900) else {
+    let Some(disk) = FaultyDisk::mount(FaultyDiskFormat::Xfs, 900) else {
         return;
     };
     let Some(server) = server_on(&disk, 32) else {
@@ -114,12 +114,12 @@ fn the_first_backup_of_each_hour_stays_and_costs_only_what_has_changed() {
 }
 
 #[test]
-fn on_ext4_a_backup_of_each_day_stays_and_every_hour_between_them_can_be_restored() {
+fn ext4_retains_daily_backups_and_restores_the_hours_between() {
     let logs = tempfile::TempDir::new().unwrap();
     let Some(mut clock) = Clock::new(logs.path()) else {
         return;
     };
-    let Some(disk) = FaultyDisk::mount(Filesystem::Ext4, 400) else {
+    let Some(disk) = FaultyDisk::mount(FaultyDiskFormat::Ext4, 400) else {
         return;
     };
     let Some(server) = server_on(&disk, 1) else {
@@ -147,7 +147,7 @@ fn on_ext4_a_backup_of_each_day_stays_and_every_hour_between_them_can_be_restore
             .log()
             .contains("hourly and daily backups are not being retained")
     );
-    let binaries = require_usual().unwrap();
+    let binaries = require_default().unwrap();
     for (hour, revision) in [revisions[1], revisions[6]] {
         let revision = revision.to_string();
         let from = [
@@ -163,18 +163,18 @@ fn on_ext4_a_backup_of_each_day_stays_and_every_hour_between_them_can_be_restore
 }
 
 #[test]
-fn where_a_backup_takes_much_of_the_disk_there_is_no_history_unless_somebody_asks_for_it() {
+fn large_backups_disable_tiered_retention_by_default() {
     let logs = tempfile::TempDir::new().unwrap();
     let Some(mut clock) = Clock::new(logs.path()) else {
         return;
     };
-    let Some(disk) = FaultyDisk::mount(Filesystem::Ext4, 220) else {
+    let Some(disk) = FaultyDisk::mount(FaultyDiskFormat::Ext4, 220) else {
         return;
     };
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     fill_with_noise(&server, 24);
     // On a slow machine, the file is larger until it is defragmented.
     server.client().defragment();
@@ -197,18 +197,18 @@ fn where_a_backup_takes_much_of_the_disk_there_is_no_history_unless_somebody_ask
 }
 
 #[test]
-fn history_goes_first_when_the_disk_is_short_and_no_backup_is_missed() {
+fn tiered_backups_are_removed_first_when_space_is_short() {
     let logs = tempfile::TempDir::new().unwrap();
     let Some(mut clock) = Clock::new(logs.path()) else {
         return;
     };
-    let Some(disk) = FaultyDisk::mount(Filesystem::Ext4, 180) else {
+    let Some(disk) = FaultyDisk::mount(FaultyDiskFormat::Ext4, 180) else {
         return;
     };
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     fill_with_noise(&server, 16);
     let repository = disk.path().join("backups");
     // Retain more backups than the disk can hold.

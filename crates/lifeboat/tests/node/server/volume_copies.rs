@@ -1,6 +1,6 @@
 //! Tests copying backups to a volume, including corruption, full volumes and crashes.
 
-use crate::support::node::fixture::Stage;
+use crate::support::node::fixture::RepositoryFixture;
 use crate::support::node::{
     SmallDisk, assert_all_whole, command, fill, lifeboat, names, text, told,
 };
@@ -8,13 +8,13 @@ use std::path::{Path, PathBuf};
 use std::process::Output;
 
 /// Creates a repository with backups, and an empty volume.
-fn set(backups: usize) -> Option<Stage> {
-    let stage = Stage::with_backups(backups)?;
+fn set(backups: usize) -> Option<RepositoryFixture> {
+    let stage = RepositoryFixture::with_backups(backups)?;
     std::fs::create_dir(stage.volume()).unwrap();
     Some(stage)
 }
 
-impl Stage {
+impl RepositoryFixture {
     fn volume(&self) -> PathBuf {
         self.dir.path().join("volume")
     }
@@ -36,7 +36,7 @@ impl Stage {
 }
 
 #[test]
-fn each_proven_backup_is_copied_once_with_its_files_and_its_record() {
+fn each_verified_backup_is_copied_once_with_all_files() {
     let Some(stage) = set(3) else {
         return;
     };
@@ -80,7 +80,7 @@ fn each_proven_backup_is_copied_once_with_its_files_and_its_record() {
 }
 
 #[test]
-fn a_backup_that_is_damaged_on_the_disk_is_not_copied_and_is_named_and_newer_ones_are_copied() {
+fn corrupt_backup_is_reported_and_skipped() {
     let Some(stage) = set(1) else {
         return;
     };
@@ -112,7 +112,7 @@ fn a_backup_that_is_damaged_on_the_disk_is_not_copied_and_is_named_and_newer_one
 }
 
 #[test]
-fn a_repository_that_was_begun_anew_goes_on_on_the_volume() {
+fn copying_continues_after_the_repository_is_recreated() {
     let Some(stage) = set(3) else {
         return;
     };
@@ -131,7 +131,7 @@ fn a_repository_that_was_begun_anew_goes_on_on_the_volume() {
 }
 
 #[test]
-fn a_volume_that_is_too_small_loses_its_oldest_copies_and_keeps_the_newest_two() {
+fn full_volume_drops_the_oldest_backups_but_keeps_two() {
     let Some(stage) = set(0) else {
         return;
     };
@@ -172,7 +172,7 @@ fn a_volume_that_is_too_small_loses_its_oldest_copies_and_keeps_the_newest_two()
 }
 
 #[test]
-fn a_copy_that_is_killed_before_any_step_is_there_whole_or_not_at_all() {
+fn copying_is_atomic_when_killed_at_any_step() {
     let Some(stage) = set(2) else {
         return;
     };

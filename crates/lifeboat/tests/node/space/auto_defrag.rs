@@ -3,20 +3,20 @@
 use super::{leader, takes_writes};
 use crate::support::full_etcd::{KEYS, QUOTA_MIB, key, quota};
 use crate::support::full_etcd::{MIB, VALUE};
-use crate::support::node::{Agent, text, told, wait_until};
+use crate::support::node::{BackupServerProcess, text, told, wait_until};
 use std::path::Path;
 use tempfile::TempDir;
-use test_support::etcd_binaries::{Version, require};
-use test_support::etcd_server::Server;
+use test_support::etcd_binaries::{EtcdMinorVersion, require};
+use test_support::etcd_server::TestEtcd;
 
-pub(super) fn size(server: &Server) -> u64 {
+pub(super) fn size(server: &TestEtcd) -> u64 {
     let status = server.etcdctl_ok(&["endpoint", "status", "-w", "json"]);
     let status: serde_json::Value = serde_json::from_str(&status).unwrap();
     status[0]["Status"]["dbSize"].as_u64().unwrap()
 }
 
 /// Fills 82% of the quota with old revisions, then compacts them.
-fn with_free_pages(servers: &[Server]) {
+fn with_free_pages(servers: &[TestEtcd]) {
     let client = servers[0].client();
     let mut revision = 0;
     let enough = (QUOTA_MIB * MIB * 82 / 100) as u64;
@@ -29,7 +29,7 @@ fn with_free_pages(servers: &[Server]) {
         }
         servers
             .iter()
-            .for_each(|server| server.client().write_batch());
+            .for_each(|server| server.client().force_commit());
     }
     for server in servers {
         let revision = revision.to_string();
@@ -37,11 +37,11 @@ fn with_free_pages(servers: &[Server]) {
     }
 }
 
-fn start(server: &Server, dir: &Path, name: &str) -> Agent {
+fn start(server: &TestEtcd, dir: &Path, name: &str) -> BackupServerProcess {
     let dir = dir.join(name);
     std::fs::create_dir_all(&dir).unwrap();
     let data_dir = server.data_dir();
-    Agent::start_as(
+    BackupServerProcess::start_as(
         |command| {
             command.env("LIFEBOAT_TEST_DEFRAGMENT_PART_S", "3");
         },
@@ -62,10 +62,10 @@ fn start(server: &Server, dir: &Path, name: &str) -> Agent {
 #[test]
 fn servers_defragment_one_member_after_another_and_none_that_leads() {
     // Older versions of etcd can corrupt their data during defragmentation.
-    let Some(binaries) = require(Version(3, 6)) else {
+    let Some(binaries) = require(EtcdMinorVersion(3, 6)) else {
         return;
     };
-    let mut servers = Server::start_cluster(&binaries, &quota(QUOTA_MIB), 3);
+    let mut servers = TestEtcd::start_cluster(&binaries, &quota(QUOTA_MIB), 3);
     with_free_pages(&servers);
     let dir = TempDir::new().unwrap();
     let before = leader(&mut servers, dir.path()).endpoint.clone();
@@ -97,11 +97,11 @@ fn servers_defragment_one_member_after_another_and_none_that_leads() {
 }
 
 #[test]
-fn a_member_with_free_pages_stays_as_it_is_while_another_one_is_away_and_the_server_says_why() {
-    let Some(binaries) = require(Version(3, 6)) else {
+fn defragmentation_is_skipped_and_logged_while_a_member_is_down() {
+    let Some(binaries) = require(EtcdMinorVersion(3, 6)) else {
         return;
     };
-    let mut servers = Server::start_cluster(&binaries, &quota(QUOTA_MIB), 3);
+    let mut servers = TestEtcd::start_cluster(&binaries, &quota(QUOTA_MIB), 3);
     with_free_pages(&servers);
     let dir = TempDir::new().unwrap();
     drop(servers.pop());
@@ -110,7 +110,7 @@ fn a_member_with_free_pages_stays_as_it_is_while_another_one_is_away_and_the_ser
         start(&servers[1], dir.path(), "two"),
     ];
     let log = wait_until("the reason", || {
-        let logs = agents.iter().map(Agent::log);
+        let logs = agents.iter().map(BackupServerProcess::log);
         logs.into_iter()
             .find(|log| log.contains("cannot defragment"))
     });
@@ -125,7 +125,7 @@ fn a_member_with_free_pages_stays_as_it_is_while_another_one_is_away_and_the_ser
 }
 
 #[test]
-fn a_mistyped_part_of_the_day_is_refused_with_an_example() {
+fn invalid_time_window_is_refused_with_an_example() {
     let output = crate::support::node::lifeboat(&["backup-server", "--defragment-between", "2-5"]);
     assert_eq!(output.status.code(), Some(2));
     assert!(

@@ -3,11 +3,11 @@
 use super::{FREE, free, full_cluster, interrupted, space, takes_writes};
 use crate::support::full_etcd::{KEYS, QUOTA_MIB, fill_up, key, quota};
 use crate::support::node::{SmallDisk, backup_once, told};
-use etcd_client::{Connection, MemberClient, SnapshotStream};
+use etcd_client::{ConnectionConfig, MemberClient, SnapshotStream};
 use rstest::rstest;
 use tempfile::TempDir;
-use test_support::etcd_binaries::{Version, require, require_usual};
-use test_support::etcd_server::{Options, Prepared, Server};
+use test_support::etcd_binaries::{EtcdMinorVersion, require, require_default};
+use test_support::etcd_server::{PreparedMember, TestEtcd, TestEtcdOptions};
 use tokio::runtime::{Builder, Runtime};
 
 /// A snapshot reader that stalls until it is dropped.
@@ -20,15 +20,15 @@ fn runtime() -> Runtime {
     Builder::new_current_thread().enable_all().build().unwrap()
 }
 
-async fn member(server: &Server) -> MemberClient {
-    let connection = Connection {
+async fn member(server: &TestEtcd) -> MemberClient {
+    let connection = ConnectionConfig {
         endpoint: server.endpoint.clone(),
-        ..Connection::default()
+        ..ConnectionConfig::default()
     };
     MemberClient::connect(&connection).await.unwrap()
 }
 
-fn open_snapshot(server: &Server) -> OpenSnapshot {
+fn open_snapshot(server: &TestEtcd) -> OpenSnapshot {
     let runtime = runtime();
     let stream = runtime.block_on(async {
         let mut stream = member(server).await.snapshot().await.unwrap();
@@ -43,10 +43,10 @@ fn open_snapshot(server: &Server) -> OpenSnapshot {
 
 #[test]
 fn etcd_answers_while_another_program_reads_a_snapshot() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start_with(&binaries, &quota(QUOTA_MIB));
+    let server = TestEtcd::start_with(&binaries, &quota(QUOTA_MIB));
     let dir = TempDir::new().unwrap();
     fill_up(&server, KEYS);
     let snapshot = open_snapshot(&server);
@@ -64,8 +64,14 @@ fn etcd_answers_while_another_program_reads_a_snapshot() {
 }
 
 #[rstest]
-fn a_member_that_defragments_for_long_is_waited_for_and_never_called_dead(
-    #[values(Version(3, 4), Version(3, 5), Version(3, 6), Version(3, 7))] version: Version,
+fn slow_defragmentation_is_awaited_and_not_reported_as_dead(
+    #[values(
+        EtcdMinorVersion(3, 4),
+        EtcdMinorVersion(3, 5),
+        EtcdMinorVersion(3, 6),
+        EtcdMinorVersion(3, 7)
+    )]
+    version: EtcdMinorVersion,
 ) {
     let Some(binaries) = require(version) else {
         return;
@@ -106,12 +112,12 @@ fn a_member_that_defragments_for_long_is_waited_for_and_never_called_dead(
 
 #[test]
 fn a_member_that_tells_a_wrong_address_is_not_called_dead() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
     // Like etcd's default, http://localhost:2379, on three machines, this makes each member query
     // itself.
-    let mut members = [(); 3].map(|()| Prepared::with(&binaries, &quota(QUOTA_MIB)));
+    let mut members = [(); 3].map(|()| PreparedMember::with(&binaries, &quota(QUOTA_MIB)));
     let urls = members
         .each_ref()
         .map(|member| format!("{}={}", member.name(), member.peer_url()));
@@ -120,7 +126,7 @@ fn a_member_that_tells_a_wrong_address_is_not_called_dead() {
         member.flag(&format!("--initial-cluster={}", urls.join(",")));
         member.flag(&format!("--advertise-client-urls={address}"));
     }
-    let servers = Prepared::start(members.into());
+    let servers = PreparedMember::start(members.into());
     fill_up(&servers[0], KEYS);
     let dir = TempDir::new().unwrap();
     let output = free(&servers[0], dir.path());
@@ -132,31 +138,31 @@ fn a_member_that_tells_a_wrong_address_is_not_called_dead() {
 
 #[test]
 fn a_disk_that_becomes_full_is_named_with_what_to_do() {
-    let Some(binaries) = require(Version(3, 6)) else {
+    let Some(binaries) = require(EtcdMinorVersion(3, 6)) else {
         return;
     };
     let dir = TempDir::new().unwrap();
     let Some(disk) = SmallDisk::mount(dir.path(), 400) else {
         return;
     };
-    let small = Options {
+    let small = TestEtcdOptions {
         disk: Some(disk.0.clone()),
         ..quota(QUOTA_MIB)
     };
     let mut members = [quota(QUOTA_MIB), small, quota(QUOTA_MIB)]
-        .map(|options| Prepared::with(&binaries, &options));
+        .map(|options| PreparedMember::with(&binaries, &options));
     let urls = members
         .each_ref()
         .map(|member| format!("{}={}", member.name(), member.peer_url()));
     for member in &mut members {
         member.flag(&format!("--initial-cluster={}", urls.join(",")));
     }
-    let mut servers = Prepared::start(members.into());
+    let mut servers = PreparedMember::start(members.into());
     // 10 MiB are live.
     fill_up(&servers[0], 40);
     // This member may not have written all of it yet.
     servers[1].etcdctl_ok(&["get", "x"]);
-    servers[1].client().write_batch();
+    servers[1].client().force_commit();
     let room = rustix::fs::statvfs(&disk.0).unwrap();
     let filler = (room.f_bavail * room.f_frsize) as usize - (5 << 20);
     std::fs::write(disk.0.join("filler"), vec![1; filler]).unwrap();
@@ -169,7 +175,7 @@ fn a_disk_that_becomes_full_is_named_with_what_to_do() {
     );
     std::fs::remove_file(disk.0.join("filler")).unwrap();
     servers[1].crash();
-    servers[1].start_again(&binaries);
+    servers[1].restart(&binaries);
     let output = free(&servers[0], dir.path());
     assert!(output.status.success(), "{}", told(&output));
     assert!(servers.iter().all(takes_writes));
@@ -177,12 +183,13 @@ fn a_disk_that_becomes_full_is_named_with_what_to_do() {
 
 #[rstest]
 fn a_client_that_goes_on_with_its_watch_gets_the_newest_deletion(
-    #[values(Version(3, 4), Version(3, 5), Version(3, 6))] version: Version,
+    #[values(EtcdMinorVersion(3, 4), EtcdMinorVersion(3, 5), EtcdMinorVersion(3, 6))]
+    version: EtcdMinorVersion,
 ) {
     let Some(binaries) = require(version) else {
         return;
     };
-    let server = Server::start_with(&binaries, &quota(QUOTA_MIB));
+    let server = TestEtcd::start_with(&binaries, &quota(QUOTA_MIB));
     let dir = TempDir::new().unwrap();
     fill_up(&server, KEYS);
     server.client().delete(&key(1), b"");
@@ -198,14 +205,14 @@ fn a_client_that_goes_on_with_its_watch_gets_the_newest_deletion(
 
 #[test]
 fn a_backup_from_an_earlier_alarm_is_not_enough() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
     let dir = TempDir::new().unwrap();
     let Some(disk) = SmallDisk::mount(dir.path(), 40) else {
         return;
     };
-    let server = Server::start_with(&binaries, &quota(QUOTA_MIB));
+    let server = TestEtcd::start_with(&binaries, &quota(QUOTA_MIB));
     fill_up(&server, KEYS);
     let output = backup_once(&server, &disk.0.join("backups"), &[]);
     assert!(output.status.success(), "{}", told(&output));
@@ -226,11 +233,11 @@ fn a_backup_from_an_earlier_alarm_is_not_enough() {
 }
 
 #[test]
-fn another_alarm_in_the_last_minute_is_told_as_what_it_is() {
-    let Some(binaries) = require_usual() else {
+fn other_alarm_during_the_watch_is_reported_correctly() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start_with(&binaries, &quota(QUOTA_MIB));
+    let server = TestEtcd::start_with(&binaries, &quota(QUOTA_MIB));
     let dir = TempDir::new().unwrap();
     fill_up(&server, KEYS);
     let (id, _) = server.client().member_id_and_revision();

@@ -8,7 +8,9 @@ mod quota_warnings;
 use crate::support::full_etcd::{
     KEYS, MIB, QUOTA_MIB, fill_up, fill_with_objects, key, quota, with_one_smaller_quota,
 };
-use crate::support::node::{Agent, SmallDisk, backup_once, command, names, text, told, wait_until};
+use crate::support::node::{
+    BackupServerProcess, SmallDisk, backup_once, command, names, text, told, wait_until,
+};
 use repository::change_log::ChangeLog;
 use repository::directory::Repository;
 use rstest::rstest;
@@ -17,10 +19,10 @@ use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use tempfile::TempDir;
-use test_support::etcd_binaries::{Binaries, Version, require, require_usual};
-use test_support::etcd_server::{Options, Server};
+use test_support::etcd_binaries::{EtcdInstallation, EtcdMinorVersion, require, require_default};
+use test_support::etcd_server::{TestEtcd, TestEtcdOptions};
 
-fn space(server: &Server, dir: &Path, more: &[&str]) -> Command {
+fn space(server: &TestEtcd, dir: &Path, more: &[&str]) -> Command {
     let (backups, data_dir) = (dir.join("backups"), server.data_dir());
     let certificates = server.pki.as_ref().map(|pki| {
         let files = [&pki.ca, &pki.client_cert, &pki.client_key];
@@ -46,16 +48,16 @@ fn space(server: &Server, dir: &Path, more: &[&str]) -> Command {
 
 const FREE: [&str; 4] = ["--free", "--yes", "--watch-for=1s", "--disks-have-room"];
 
-fn free(server: &Server, dir: &Path) -> Output {
+fn free(server: &TestEtcd, dir: &Path) -> Output {
     space(server, dir, &FREE).output().unwrap()
 }
 
-fn found(server: &Server, dir: &Path) -> Value {
+fn found(server: &TestEtcd, dir: &Path) -> Value {
     let output = space(server, dir, &["--output=json"]).output().unwrap();
     serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{}", told(&output)))
 }
 
-fn takes_writes(server: &Server) -> bool {
+fn takes_writes(server: &TestEtcd) -> bool {
     server.client().put_unless_full(b"/test", b"")
 }
 
@@ -68,7 +70,7 @@ fn documented() -> Vec<String> {
     commands.collect()
 }
 
-fn leader<'s>(servers: &'s mut [Server], dir: &Path) -> &'s mut Server {
+fn leader<'s>(servers: &'s mut [TestEtcd], dir: &Path) -> &'s mut TestEtcd {
     let found = found(&servers[0], dir);
     let members = found["members"].as_array().unwrap();
     let leader = members.iter().find(|member| member["is_leader"] == true);
@@ -79,10 +81,10 @@ fn leader<'s>(servers: &'s mut [Server], dir: &Path) -> &'s mut Server {
 
 #[test]
 fn the_commands_of_the_page_work_as_they_are_written() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start_with(&binaries, &quota(QUOTA_MIB));
+    let server = TestEtcd::start_with(&binaries, &quota(QUOTA_MIB));
     let dir = TempDir::new().unwrap();
     fill_up(&server, KEYS);
     let commands = documented();
@@ -108,12 +110,18 @@ fn the_commands_of_the_page_work_as_they_are_written() {
 
 #[rstest]
 fn an_etcd_that_is_full_of_old_versions_takes_writes_again(
-    #[values(Version(3, 4), Version(3, 5), Version(3, 6), Version(3, 7))] version: Version,
+    #[values(
+        EtcdMinorVersion(3, 4),
+        EtcdMinorVersion(3, 5),
+        EtcdMinorVersion(3, 6),
+        EtcdMinorVersion(3, 7)
+    )]
+    version: EtcdMinorVersion,
 ) {
     let Some(binaries) = require(version) else {
         return;
     };
-    let server = Server::start_with(&binaries, &quota(QUOTA_MIB));
+    let server = TestEtcd::start_with(&binaries, &quota(QUOTA_MIB));
     let dir = TempDir::new().unwrap();
     fill_up(&server, KEYS);
     let output = space(&server, dir.path(), &[]).output().unwrap();
@@ -148,18 +156,18 @@ fn an_etcd_that_is_full_of_old_versions_takes_writes_again(
 }
 
 #[test]
-fn a_nearly_full_etcd_is_reported_like_in_the_backups_and_freed_before_the_alarm() {
-    let Some(binaries) = require_usual() else {
+fn nearly_full_etcd_is_reported_and_freed_before_the_alarm() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start_with(&binaries, &quota(QUOTA_MIB));
+    let server = TestEtcd::start_with(&binaries, &quota(QUOTA_MIB));
     let dir = TempDir::new().unwrap();
     let client = server.client();
     while auto_defrag::size(&server) < (QUOTA_MIB * MIB * 83 / 100) as u64 {
         for number in 0..KEYS * 4 {
             client.put(&key(number % KEYS), &vec![0; 32 << 10]);
         }
-        client.write_batch();
+        client.force_commit();
     }
     assert!(auto_defrag::size(&server) < (QUOTA_MIB * MIB * 9 / 10) as u64);
     let output = space(&server, dir.path(), &[]).output().unwrap();
@@ -183,10 +191,10 @@ fn a_nearly_full_etcd_is_reported_like_in_the_backups_and_freed_before_the_alarm
 
 #[test]
 fn a_script_reads_only_the_result_from_standard_output() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start_with(&binaries, &quota(QUOTA_MIB));
+    let server = TestEtcd::start_with(&binaries, &quota(QUOTA_MIB));
     let dir = TempDir::new().unwrap();
     fill_up(&server, KEYS);
     let flags = [&FREE[..], &["--output=json"]].concat();
@@ -197,8 +205,8 @@ fn a_script_reads_only_the_result_from_standard_output() {
     assert!(String::from_utf8_lossy(&output.stderr).contains("PLAN"));
 }
 
-fn full_cluster(binaries: &Binaries) -> Vec<Server> {
-    let servers = Server::start_cluster(binaries, &quota(QUOTA_MIB), 3);
+fn full_cluster(binaries: &EtcdInstallation) -> Vec<TestEtcd> {
+    let servers = TestEtcd::start_cluster(binaries, &quota(QUOTA_MIB), 3);
     fill_up(&servers[0], KEYS);
     servers
 }
@@ -206,16 +214,16 @@ fn full_cluster(binaries: &Binaries) -> Vec<Server> {
 #[rstest]
 fn of_three_members_each_is_defragmented_once_and_never_while_it_leads(
     // etcd 3.5 reports its quota only in its metrics.
-    #[values(Version(3, 5), Version(3, 6))] version: Version,
+    #[values(EtcdMinorVersion(3, 5), EtcdMinorVersion(3, 6))] version: EtcdMinorVersion,
 ) {
     let Some(binaries) = require(version) else {
         return;
     };
-    let options = Options {
+    let options = TestEtcdOptions {
         tls: true,
         ..quota(QUOTA_MIB)
     };
-    let mut servers = Server::start_cluster(&binaries, &options, 3);
+    let mut servers = TestEtcd::start_cluster(&binaries, &options, 3);
     fill_up(&servers[0], KEYS);
     let dir = TempDir::new().unwrap();
     let before = leader(&mut servers, dir.path()).endpoint.clone();
@@ -230,11 +238,11 @@ fn of_three_members_each_is_defragmented_once_and_never_while_it_leads(
 }
 
 #[test]
-fn objects_that_do_not_fit_are_named_and_nobody_waits_for_a_defragmentation() {
-    let Some(binaries) = require_usual() else {
+fn oversized_live_data_is_reported_without_defragmenting() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start_with(&binaries, &quota(QUOTA_MIB));
+    let server = TestEtcd::start_with(&binaries, &quota(QUOTA_MIB));
     let dir = TempDir::new().unwrap();
     fill_with_objects(&server);
     let output = free(&server, dir.path());
@@ -253,7 +261,7 @@ fn objects_that_do_not_fit_are_named_and_nobody_waits_for_a_defragmentation() {
 
 #[test]
 fn one_member_with_a_smaller_quota_is_found_and_only_it_is_defragmented() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
     let (small, servers) = with_one_smaller_quota(&binaries);
@@ -293,7 +301,7 @@ fn interrupted(
 
 #[test]
 fn a_command_that_is_killed_after_any_step_goes_on_when_it_runs_again() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
     let servers = full_cluster(&binaries);
@@ -333,8 +341,8 @@ fn a_command_that_is_killed_after_any_step_goes_on_when_it_runs_again() {
 }
 
 #[test]
-fn a_leader_that_is_lost_in_the_middle_is_named_and_the_next_run_ends_the_work() {
-    let Some(binaries) = require_usual() else {
+fn leader_loss_is_reported_and_the_next_run_finishes() {
+    let Some(binaries) = require_default() else {
         return;
     };
     let mut servers = full_cluster(&binaries);
@@ -348,7 +356,7 @@ fn a_leader_that_is_lost_in_the_middle_is_named_and_the_next_run_ends_the_work()
     let (was_running, log) = interrupted(command, is_line, |_| lost.crash());
     assert!(was_running && log.contains("exit status: 1"), "{log}");
     assert!(!log.contains("cleared the NOSPACE alarm"), "{log}");
-    lost.start_again(&binaries);
+    lost.restart(&binaries);
     let output = free(&servers[here.unwrap()], dir.path());
     assert!(output.status.success(), "{}", told(&output));
     assert!(servers.iter().all(takes_writes));
@@ -356,37 +364,39 @@ fn a_leader_that_is_lost_in_the_middle_is_named_and_the_next_run_ends_the_work()
 
 #[test]
 fn the_change_log_has_every_version_that_a_compaction_removes() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start_with(&binaries, &quota(QUOTA_MIB));
+    let server = TestEtcd::start_with(&binaries, &quota(QUOTA_MIB));
     server.client().put(&key(0), b"");
     let dir = TempDir::new().unwrap();
     let (backups, data_dir) = (dir.path().join("backups"), server.data_dir());
     // The next backup is due in a year, and the next change log update in minutes.
     let flags = ["--schedule", "@every 8760h", "--data-dir", text(&data_dir)];
-    let _agent = Agent::start(&server, &backups, &flags);
-    let log = || Some(ChangeLog::of(&Repository::open(&backups).ok()?));
-    wait_until("the changes of the first backup", || log()?.reach().ok()?);
+    let _agent = BackupServerProcess::start(&server, &backups, &flags);
+    let log = || Some(ChangeLog::for_repository(&Repository::open(&backups).ok()?));
+    wait_until("the changes of the first backup", || {
+        log()?.coverage().ok()?
+    });
     fill_up(&server, KEYS);
     let (_, revision) = server.client().member_id_and_revision();
     let output = free(&server, dir.path());
     assert!(output.status.success(), "{}", told(&output));
-    let newest = log().unwrap().stored().unwrap().pop().unwrap();
+    let newest = log().unwrap().list_segments().unwrap().pop().unwrap();
     assert!(newest.name.to.main() >= revision, "{newest:?}");
-    assert_eq!(log().unwrap().reach().unwrap().unwrap().gaps, 0);
+    assert_eq!(log().unwrap().coverage().unwrap().unwrap().gaps, 0);
 }
 
 #[test]
-fn without_room_for_a_backup_a_person_decides_whether_to_go_on() {
-    let Some(binaries) = require_usual() else {
+fn no_space_for_a_backup_requires_the_without_backup_flag() {
+    let Some(binaries) = require_default() else {
         return;
     };
     let dir = TempDir::new().unwrap();
     let Some(disk) = SmallDisk::mount(dir.path(), 8) else {
         return;
     };
-    let server = Server::start_with(&binaries, &quota(QUOTA_MIB));
+    let server = TestEtcd::start_with(&binaries, &quota(QUOTA_MIB));
     fill_up(&server, KEYS);
     let output = free(&server, &disk.0);
     let log = told(&output);
@@ -401,15 +411,15 @@ fn without_room_for_a_backup_a_person_decides_whether_to_go_on() {
 }
 
 #[test]
-fn without_room_for_another_backup_one_from_after_the_alarm_is_enough() {
-    let Some(binaries) = require_usual() else {
+fn backup_taken_after_the_alarm_suffices_on_a_full_disk() {
+    let Some(binaries) = require_default() else {
         return;
     };
     let dir = TempDir::new().unwrap();
     let Some(disk) = SmallDisk::mount(dir.path(), 40) else {
         return;
     };
-    let server = Server::start_with(&binaries, &quota(QUOTA_MIB));
+    let server = TestEtcd::start_with(&binaries, &quota(QUOTA_MIB));
     fill_up(&server, KEYS);
     let output = backup_once(&server, &disk.0.join("backups"), &[]);
     assert!(output.status.success(), "{}", told(&output));
@@ -426,14 +436,14 @@ fn without_room_for_another_backup_one_from_after_the_alarm_is_enough() {
 
 #[test]
 fn what_was_deleted_since_the_only_backup_that_fits_frees_its_space() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
     let dir = TempDir::new().unwrap();
     let Some(disk) = SmallDisk::mount(dir.path(), 40) else {
         return;
     };
-    let server = Server::start_with(&binaries, &quota(QUOTA_MIB));
+    let server = TestEtcd::start_with(&binaries, &quota(QUOTA_MIB));
     fill_with_objects(&server);
     let output = backup_once(&server, &disk.0.join("backups"), &[]);
     assert!(output.status.success(), "{}", told(&output));
@@ -450,15 +460,15 @@ fn what_was_deleted_since_the_only_backup_that_fits_frees_its_space() {
 
 #[test]
 fn backups_of_another_etcd_are_left_alone() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
     let dir = TempDir::new().unwrap();
     let backups = dir.path().join("backups");
-    let other = Server::start(&binaries);
+    let other = TestEtcd::start(&binaries);
     other.client().put(&key(0), b"");
     assert!(backup_once(&other, &backups, &[]).status.success());
-    let server = Server::start_with(&binaries, &quota(QUOTA_MIB));
+    let server = TestEtcd::start_with(&binaries, &quota(QUOTA_MIB));
     fill_up(&server, KEYS);
     let output = free(&server, dir.path());
     let log = told(&output);
@@ -472,10 +482,10 @@ fn backups_of_another_etcd_are_left_alone() {
 
 #[test]
 fn an_etcd_with_users_is_asked_as_one_of_them() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start_with(&binaries, &quota(QUOTA_MIB));
+    let server = TestEtcd::start_with(&binaries, &quota(QUOTA_MIB));
     let dir = TempDir::new().unwrap();
     fill_up(&server, KEYS);
     server.client().enable_auth("secret");
@@ -492,11 +502,11 @@ fn an_etcd_with_users_is_asked_as_one_of_them() {
 }
 
 #[test]
-fn nothing_is_changed_before_a_person_has_confirmed_it() {
-    let Some(binaries) = require_usual() else {
+fn nothing_is_changed_without_confirmation() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start_with(&binaries, &quota(QUOTA_MIB));
+    let server = TestEtcd::start_with(&binaries, &quota(QUOTA_MIB));
     let dir = TempDir::new().unwrap();
     fill_up(&server, KEYS);
     let output = space(&server, dir.path(), &["--free"])
@@ -513,7 +523,7 @@ fn nothing_is_changed_before_a_person_has_confirmed_it() {
 
 #[test]
 fn nothing_is_begun_while_a_member_is_away() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
     let mut servers = full_cluster(&binaries);
@@ -532,10 +542,10 @@ fn nothing_is_begun_while_a_member_is_away() {
 
 #[test]
 fn a_program_that_fills_etcd_again_is_noticed() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start_with(&binaries, &quota(QUOTA_MIB));
+    let server = TestEtcd::start_with(&binaries, &quota(QUOTA_MIB));
     let dir = TempDir::new().unwrap();
     fill_up(&server, KEYS);
     let flags = ["--free", "--yes", "--watch-for=1m"];
@@ -551,7 +561,7 @@ fn a_program_that_fills_etcd_again_is_noticed() {
 }
 
 /// Returns the start and end times of the member's defragmentations, from its log.
-fn defragmentations(server: &Server) -> Vec<(String, String)> {
+fn defragmentations(server: &TestEtcd) -> Vec<(String, String)> {
     let log = std::fs::read_to_string(server.dir().join("log")).unwrap();
     let times = |message: &str| {
         let lines = log
@@ -566,8 +576,8 @@ fn defragmentations(server: &Server) -> Vec<(String, String)> {
 }
 
 #[test]
-fn two_people_at_two_members_never_defragment_two_members_at_once() {
-    let Some(binaries) = require_usual() else {
+fn concurrent_runs_never_defragment_two_members_at_once() {
+    let Some(binaries) = require_default() else {
         return;
     };
     let servers = full_cluster(&binaries);

@@ -3,23 +3,25 @@
 use crate::support::full_etcd::{
     KEYS, MIB, QUOTA_MIB, VALUE, fill_up, quota, with_one_smaller_quota,
 };
-use crate::support::node::{Agent, backup_once, command, list, text, told, wait_until};
+use crate::support::node::{
+    BackupServerProcess, backup_once, command, list, text, told, wait_until,
+};
 use jiff::{SignedDuration, Timestamp};
 use repository::logbook::file::FILE;
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use test_support::etcd_binaries::require_usual;
-use test_support::etcd_server::Server;
+use test_support::etcd_binaries::require_default;
+use test_support::etcd_server::TestEtcd;
 
 #[test]
-fn backups_say_that_etcd_is_full_and_know_the_smallest_quota_of_all_members() {
-    let Some(binaries) = require_usual() else {
+fn backups_report_a_full_etcd_and_the_smallest_quota() {
+    let Some(binaries) = require_default() else {
         return;
     };
     let (_, mut servers) = with_one_smaller_quota(&binaries);
     let dir = TempDir::new().unwrap();
     let backups = dir.path().join("backups");
-    let back_up = |server: &Server| {
+    let back_up = |server: &TestEtcd| {
         let output = backup_once(server, &backups, &[]);
         assert!(output.status.success(), "{}", told(&output));
         (told(&output), list(&backups)[0]["space"].clone())
@@ -49,7 +51,7 @@ fn backups_say_that_etcd_is_full_and_know_the_smallest_quota_of_all_members() {
         assert!(is_told(&log), "{show}: {log}");
         assert!(log.contains("(quota: 24.00 MiB)"), "{show}: {log}");
     }
-    let mut agent = Agent::start(&servers[1], &backups, &[]);
+    let mut agent = BackupServerProcess::start(&servers[1], &backups, &[]);
     agent.wait_for("etcd is full and is rejecting all writes");
     let metrics = wait_until("metrics of a full etcd", || {
         let (_, metrics) = agent.get("/metrics");
@@ -65,11 +67,11 @@ fn backups_say_that_etcd_is_full_and_know_the_smallest_quota_of_all_members() {
 }
 
 #[test]
-fn a_backup_names_who_will_have_filled_etcd_and_when() {
-    let Some(binaries) = require_usual() else {
+fn backup_forecasts_when_etcd_fills_up_and_names_the_writer() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start_with(&binaries, &quota(QUOTA_MIB));
+    let server = TestEtcd::start_with(&binaries, &quota(QUOTA_MIB));
     let report = |number: usize| {
         let time = format!("2026-12-01T00:00:{number:02}Z");
         let manager = json!({"manager": "reporter", "time": time});

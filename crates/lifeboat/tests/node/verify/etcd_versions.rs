@@ -4,9 +4,11 @@ use rstest::rstest;
 use serde_json::Value;
 use std::path::Path;
 use std::process::{Command, Output};
-use test_support::etcd_binaries::{Binaries, VERSIONS, Version, find, require, require_usual};
-use test_support::etcd_client::Change;
-use test_support::etcd_server::{Options, Prepared, Server};
+use test_support::etcd_binaries::{
+    EtcdInstallation, EtcdMinorVersion, VERSIONS, find, require, require_default,
+};
+use test_support::etcd_client::TxnOperation;
+use test_support::etcd_server::{PreparedMember, TestEtcd, TestEtcdOptions};
 
 fn lifeboat(args: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_etcd-lifeboat"));
@@ -36,7 +38,11 @@ fn check<'r>(report: &'r Value, name: &str) -> &'r Value {
 }
 
 /// Verifies, expects everything to be fine, and compares each number with `snapshot status`.
-fn assert_same_as_etcds_own_tool(file: &Path, flags: &[&str], binaries: &Binaries) -> Value {
+fn assert_same_as_etcds_own_tool(
+    file: &Path,
+    flags: &[&str],
+    binaries: &EtcdInstallation,
+) -> Value {
     let (report, code) = verify(file, flags);
     assert_eq!(code, 0, "{report:#}");
     assert_eq!(report["ok"], true);
@@ -48,7 +54,7 @@ fn assert_same_as_etcds_own_tool(file: &Path, flags: &[&str], binaries: &Binarie
     assert_eq!(report["revision"], status["revision"]);
     assert_eq!(report["size_bytes"], status["totalSize"]);
     // Before 3.6 the tool counted the elements of all buckets.
-    if binaries.version >= Version(3, 6) {
+    if binaries.version >= EtcdMinorVersion(3, 6) {
         assert_eq!(report["total_keys"], status["totalKey"]);
     }
     let version = status["version"].as_str().unwrap_or_default();
@@ -60,7 +66,7 @@ fn assert_same_as_etcds_own_tool(file: &Path, flags: &[&str], binaries: &Binarie
 }
 
 /// Writes keys, deletions, transactions, large values and leases.
-fn fill(server: &Server) {
+fn fill(server: &TestEtcd) {
     let client = server.client();
     for number in 0..300u32 {
         let key = format!("/registry/configmaps/default/map-{}", number % 40);
@@ -74,14 +80,14 @@ fn fill(server: &Server) {
     client.put(b"/registry/configmaps/default/map-1", b"again");
     client.transact((0..50u32).map(|number| {
         let key = format!("/registry/pods/default/pod-{number}");
-        Change::Put(key.into_bytes(), vec![b'x'; 2000], 0)
+        TxnOperation::Put(key.into_bytes(), vec![b'x'; 2000], 0)
     }));
     client.transact([
-        Change::DeleteRange(
+        TxnOperation::DeleteRange(
             b"/registry/pods/default/pod-1".to_vec(),
             b"/registry/pods/default/pod-2".to_vec(),
         ),
-        Change::Put(b"/registry/pods/default/qod".to_vec(), b"q".to_vec(), 0),
+        TxnOperation::Put(b"/registry/pods/default/qod".to_vec(), b"q".to_vec(), 0),
     ]);
     // The values exceed a page, exceed the read window, and approach etcd's request limit.
     for (name, bytes) in [("page", 5_000), ("window", 100_000), ("largest", 1_400_000)] {
@@ -94,19 +100,29 @@ fn fill(server: &Server) {
     for lease in [0x1234, 0x7777] {
         client.grant_lease(lease, 3600);
         let key = format!("/registry/events/default/{lease:x}");
-        client.transact([Change::Put(key.into_bytes(), b"event".to_vec(), lease)]);
+        client.transact([TxnOperation::Put(
+            key.into_bytes(),
+            b"event".to_vec(),
+            lease,
+        )]);
     }
     client.revoke_lease(0x7777);
 }
 
 #[rstest]
 fn numbers_and_hash_equal_etcds_own_tool_and_hash_kv_equals_the_members(
-    #[values(Version(3, 4), Version(3, 5), Version(3, 6), Version(3, 7))] version: Version,
+    #[values(
+        EtcdMinorVersion(3, 4),
+        EtcdMinorVersion(3, 5),
+        EtcdMinorVersion(3, 6),
+        EtcdMinorVersion(3, 7)
+    )]
+    version: EtcdMinorVersion,
 ) {
     let Some(binaries) = require(version) else {
         return;
     };
-    let mut server = Server::start(&binaries);
+    let mut server = TestEtcd::start(&binaries);
     let against = ["--against", &server.endpoint.clone()];
 
     let empty = server.snapshot("empty.db", &[]);
@@ -168,16 +184,22 @@ fn numbers_and_hash_equal_etcds_own_tool_and_hash_kv_equals_the_members(
 
 #[rstest]
 fn a_member_that_wants_certificates_and_a_user_is_compared_with(
-    #[values(Version(3, 4), Version(3, 5), Version(3, 6), Version(3, 7))] version: Version,
+    #[values(
+        EtcdMinorVersion(3, 4),
+        EtcdMinorVersion(3, 5),
+        EtcdMinorVersion(3, 6),
+        EtcdMinorVersion(3, 7)
+    )]
+    version: EtcdMinorVersion,
 ) {
     let Some(binaries) = require(version) else {
         return;
     };
-    let server = Server::start_with(
+    let server = TestEtcd::start_with(
         &binaries,
-        &Options {
+        &TestEtcdOptions {
             tls: true,
-            ..Options::default()
+            ..TestEtcdOptions::default()
         },
     );
     let pki = server.pki.as_ref().unwrap();
@@ -251,10 +273,10 @@ fn a_member_that_wants_certificates_and_a_user_is_compared_with(
 
 #[test]
 fn a_file_of_another_cluster_does_not_pass_for_the_members() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let (ours, theirs) = (Server::start(&binaries), Server::start(&binaries));
+    let (ours, theirs) = (TestEtcd::start(&binaries), TestEtcd::start(&binaries));
     ours.client().put(b"a", b"1");
     theirs.client().put(b"a", b"2");
     let file = ours.snapshot("ours.db", &[]);
@@ -270,11 +292,11 @@ fn a_file_of_another_cluster_does_not_pass_for_the_members() {
 }
 
 #[test]
-fn nobody_at_the_endpoint_is_told_within_seconds() {
-    let Some(binaries) = require_usual() else {
+fn unreachable_endpoint_is_reported_within_seconds() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let mut server = Server::start(&binaries);
+    let mut server = TestEtcd::start(&binaries);
     let file = server.snapshot("file.db", &[]);
     server.stop();
     let (report, code) = verify(&file, &["--against", &server.endpoint]);
@@ -288,10 +310,10 @@ fn nobody_at_the_endpoint_is_told_within_seconds() {
 
 #[test]
 fn every_flipped_byte_of_a_real_snapshot_is_noticed() {
-    let Some(binaries) = require(Version(3, 5)) else {
+    let Some(binaries) = require(EtcdMinorVersion(3, 5)) else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     fill(&server);
     let file = server.snapshot("file.db", &[]);
     let whole = std::fs::read(&file).unwrap();
@@ -309,14 +331,14 @@ fn every_flipped_byte_of_a_real_snapshot_is_noticed() {
 }
 
 #[test]
-fn the_db_of_a_running_member_that_changes_meanwhile_is_never_called_whole_by_mistake() {
-    let Some(binaries) = require_usual() else {
+fn database_that_changes_while_being_read_is_reported() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     let endpoint = server.endpoint.clone();
     let writes = std::thread::spawn(move || {
-        let client = test_support::etcd_client::Client::connect(&endpoint);
+        let client = test_support::etcd_client::BlockingEtcdClient::connect(&endpoint);
         for number in 0..2000u64 {
             client.put(&(number % 500).to_be_bytes(), &[7; 3000]);
         }
@@ -343,7 +365,7 @@ fn the_cursor_finds_what_the_walk_finds_in_real_files() {
         let Some(binaries) = find(version) else {
             continue;
         };
-        let server = Server::start(&binaries);
+        let server = TestEtcd::start(&binaries);
         fill(&server);
         let file = server.snapshot("file.db", &[]);
         // HashKV uses the cursor and the record count uses the tree walk, so this checks both.
@@ -354,18 +376,24 @@ fn the_cursor_finds_what_the_walk_finds_in_real_files() {
 
 /// `--auto-tls` creates a self-signed P-521 certificate. The member also listens without TLS.
 #[rstest]
-fn a_member_with_a_certificate_of_its_own_is_reached_as_etcdctl_reaches_it(
-    #[values(Version(3, 4), Version(3, 5), Version(3, 6), Version(3, 7))] version: Version,
+fn member_with_a_self_signed_certificate_is_reachable(
+    #[values(
+        EtcdMinorVersion(3, 4),
+        EtcdMinorVersion(3, 5),
+        EtcdMinorVersion(3, 6),
+        EtcdMinorVersion(3, 7)
+    )]
+    version: EtcdMinorVersion,
 ) {
     let Some(binaries) = require(version) else {
         return;
     };
-    let mut member = Prepared::new(&binaries);
+    let mut member = PreparedMember::new(&binaries);
     let plain = member.endpoint().to_string();
     let encrypted = plain.replace("http://127.0.0.1", "https://127.0.0.2");
     member.flag("--auto-tls");
     member.flag(&format!("--listen-client-urls={plain},{encrypted}"));
-    let server = Prepared::start(vec![member]).remove(0);
+    let server = PreparedMember::start(vec![member]).remove(0);
     server.etcdctl_ok(&["put", "key", "value"]);
     let snapshot = server.snapshot("s.db", &[]);
     let own = server.data_dir().join("fixtures/client/cert.pem");
@@ -400,8 +428,8 @@ fn a_member_with_a_certificate_of_its_own_is_reached_as_etcdctl_reaches_it(
 }
 
 #[test]
-fn a_certificate_or_a_key_that_cannot_be_used_is_named_with_what_is_wrong() {
-    let Some(server) = Server::usual_with_tls() else {
+fn unusable_certificate_or_key_is_named_with_the_reason() {
+    let Some(server) = TestEtcd::start_default_with_tls() else {
         return;
     };
     let snapshot = server.snapshot("s.db", &[]);

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
-use test_support::bolt_file::{Options, meta, with_trailer, write};
-use test_support::etcd_content::Store;
+use test_support::bolt_file::{BoltFileOptions, meta, with_trailer, write};
+use test_support::etcd_content::MvccModel;
 
 /// Runs `verify` with a 32 MiB data limit, including stacks. Returns its exit code and output.
 ///
@@ -66,8 +66,8 @@ fn a_mistyped_kubeconfig_is_an_error_that_says_what_to_write() {
     }
 }
 
-fn store() -> Store {
-    let mut store = Store::default();
+fn store() -> MvccModel {
+    let mut store = MvccModel::default();
     for number in 0..200u32 {
         store.put(format!("key-{}", number % 50).as_bytes(), &[b'v'; 300]);
     }
@@ -75,11 +75,11 @@ fn store() -> Store {
 }
 
 fn snapshot() -> Vec<u8> {
-    with_trailer(write(&store().database(), &Options::default()))
+    with_trailer(write(&store().database(), &BoltFileOptions::default()))
 }
 
 #[test]
-fn what_is_no_file_is_told_at_once() {
+fn non_regular_files_are_rejected_immediately() {
     let dir = TempDir::new().unwrap();
     let pipe = dir.path().join("pipe");
     assert!(
@@ -107,7 +107,7 @@ fn what_is_no_file_is_told_at_once() {
 }
 
 #[test]
-fn files_that_are_nothing_of_etcds_are_told() {
+fn non_etcd_files_are_rejected() {
     let dir = TempDir::new().unwrap();
     let file = dir.path().join("file");
     for (bytes, told) in [
@@ -144,7 +144,7 @@ fn a_backup_directory_is_verified_by_the_snapshot_in_it() {
 }
 
 #[test]
-fn damage_is_told_with_its_page_and_bucket() {
+fn corruption_is_reported_with_its_page_and_bucket() {
     let dir = TempDir::new().unwrap();
     let file = dir.path().join("snapshot.db");
     let mut bytes = snapshot();
@@ -167,7 +167,7 @@ fn damage_is_told_with_its_page_and_bucket() {
 }
 
 #[test]
-fn a_wrong_trailer_alone_is_damage() {
+fn wrong_trailer_alone_is_corruption() {
     let dir = TempDir::new().unwrap();
     let file = dir.path().join("snapshot.db");
     let mut bytes = snapshot();
@@ -195,7 +195,7 @@ fn a_wrong_trailer_alone_is_damage() {
 fn a_file_that_claims_terabytes_takes_neither_memory_nor_time() {
     let dir = TempDir::new().unwrap();
     let file = dir.path().join("db");
-    let options = Options::default();
+    let options = BoltFileOptions::default();
     for pages in [1 << 26, 1 << 31] {
         let mut bytes = meta(&options, 0, 10, 3, u64::MAX, pages);
         bytes.resize(4096, 0);
@@ -214,14 +214,14 @@ fn a_file_that_claims_terabytes_takes_neither_memory_nor_time() {
 fn four_hundred_thousand_keys_fit_in_the_memory_budget(#[case] flags: &[&str]) {
     let dir = TempDir::new().unwrap();
     let file = dir.path().join("db");
-    let mut store = Store::default();
+    let mut store = MvccModel::default();
     for number in 0..400_000u32 {
         store.put(&number.to_le_bytes(), b"v");
     }
     for number in (0..400_000u32).step_by(4) {
         store.delete(&number.to_le_bytes());
     }
-    std::fs::write(&file, write(&store.database(), &Options::default())).unwrap();
+    std::fs::write(&file, write(&store.database(), &BoltFileOptions::default())).unwrap();
     let (code, text) = verify(&file, &[flags, &["--output", "json"]].concat());
     assert_eq!(code, 0, "{text}");
     let json: serde_json::Value = serde_json::from_str(&text).unwrap();
@@ -229,14 +229,14 @@ fn four_hundred_thousand_keys_fit_in_the_memory_budget(#[case] flags: &[&str]) {
 }
 
 #[test]
-fn a_full_temporary_directory_is_told_and_is_no_damage() {
+fn unusable_temporary_directory_is_not_reported_as_corruption() {
     let dir = TempDir::new().unwrap();
     let file = dir.path().join("db");
-    let mut store = Store::default();
+    let mut store = MvccModel::default();
     for number in 0..150_000u32 {
         store.put(&number.to_le_bytes(), b"v");
     }
-    std::fs::write(&file, write(&store.database(), &Options::default())).unwrap();
+    std::fs::write(&file, write(&store.database(), &BoltFileOptions::default())).unwrap();
     let output = Command::new(env!("CARGO_BIN_EXE_etcd-lifeboat"))
         .args(["verify", "--level", "content", "--output", "json"])
         .arg(&file)
@@ -258,10 +258,10 @@ fn a_full_temporary_directory_is_told_and_is_no_damage() {
 fn values_larger_than_the_memory_budget_are_read_piece_by_piece() {
     let dir = TempDir::new().unwrap();
     let file = dir.path().join("db");
-    let mut store = Store::default();
+    let mut store = MvccModel::default();
     store.put(b"large", &vec![b'x'; 100 << 20]);
     store.put(&vec![b'k'; 70 << 20], b"a key that no server would take");
-    std::fs::write(&file, write(&store.database(), &Options::default())).unwrap();
+    std::fs::write(&file, write(&store.database(), &BoltFileOptions::default())).unwrap();
     let (code, text) = verify(&file, &["--level", "content"]);
     assert_eq!(code, 0, "{text}");
     assert!(

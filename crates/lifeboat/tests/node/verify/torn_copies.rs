@@ -5,14 +5,14 @@ use crate::support::node::{lifeboat, list, text, told};
 use serde_json::{Value, json};
 use std::process::Output;
 use tempfile::TempDir;
-use test_support::bolt_file::{Options, with_trailer, write};
-use test_support::etcd_content::{Store, revision};
-use test_support::lying_member::{Lie, LyingMember};
+use test_support::bolt_file::{BoltFileOptions, with_trailer, write};
+use test_support::etcd_content::{MvccModel, revision};
+use test_support::lying_member::{LyingMember, SnapshotMisbehavior};
 
 const MISSING: &str = "records are missing between revisions 49/0 and 51/0";
 
-fn store() -> Store {
-    let mut store = Store::default();
+fn store() -> MvccModel {
+    let mut store = MvccModel::default();
     for number in 0..100u32 {
         store.put(&number.to_be_bytes(), &[7; 500]);
     }
@@ -23,7 +23,7 @@ fn store() -> Store {
 fn torn() -> Vec<u8> {
     let mut store = store();
     store.records.remove(&revision(50, 0)).unwrap();
-    write(&store.database(), &Options::default())
+    write(&store.database(), &BoltFileOptions::default())
 }
 
 fn json_of(output: &Output) -> Value {
@@ -50,10 +50,14 @@ fn a_torn_copy_is_neither_verified_nor_restored() {
 }
 
 #[test]
-fn a_database_without_a_sha256_is_intact_but_never_called_proven() {
+fn database_without_a_sha256_is_intact_but_unverified() {
     let dir = TempDir::new().unwrap();
     let raw = dir.path().join("db");
-    std::fs::write(&raw, write(&store().database(), &Options::default())).unwrap();
+    std::fs::write(
+        &raw,
+        write(&store().database(), &BoltFileOptions::default()),
+    )
+    .unwrap();
     let verify = ["verify", "--level", "content", text(&raw)];
     let output = lifeboat(&verify);
     assert!(output.status.success(), "{}", told(&output));
@@ -92,10 +96,10 @@ fn a_database_without_a_sha256_is_intact_but_never_called_proven() {
 }
 
 #[test]
-fn a_cluster_that_began_again_is_reported_once_although_later_backups_are_incomplete() {
+fn etcd_reset_is_reported_once_despite_incomplete_backups() {
     let dir = TempDir::new().unwrap();
     let back_up = |database: Vec<u8>| {
-        let member = LyingMember::start(Lie::None(with_trailer(database)));
+        let member = LyingMember::start(SnapshotMisbehavior::None(with_trailer(database)));
         let to = ["--backup-dir", text(dir.path()), "--min-free", "1"];
         let from = ["--endpoints", &member.endpoint];
         told(&lifeboat(&[&["cluster-backup"], &to[..], &from].concat()))
@@ -103,9 +107,9 @@ fn a_cluster_that_began_again_is_reported_once_although_later_backups_are_incomp
     let mut longer = store();
     longer.put(b"another", b"key");
     let message = "revision on this node dropped";
-    let log = back_up(write(&longer.database(), &Options::default()));
+    let log = back_up(write(&longer.database(), &BoltFileOptions::default()));
     assert!(!log.contains(message), "{log}");
-    let log = back_up(write(&store().database(), &Options::default()));
+    let log = back_up(write(&store().database(), &BoltFileOptions::default()));
     assert!(log.contains(message), "{log}");
     let log = back_up(torn());
     assert!(log.contains(MISSING) && !log.contains(message), "{log}");
@@ -113,7 +117,7 @@ fn a_cluster_that_began_again_is_reported_once_although_later_backups_are_incomp
 
 #[test]
 fn an_incomplete_backup_is_kept_and_reported_and_does_not_count() {
-    let member = LyingMember::start(Lie::None(with_trailer(torn())));
+    let member = LyingMember::start(SnapshotMisbehavior::None(with_trailer(torn())));
     let dir = TempDir::new().unwrap();
     let backups = text(dir.path());
     let args = ["cluster-backup", "--backup-dir", backups, "--min-free", "1"];

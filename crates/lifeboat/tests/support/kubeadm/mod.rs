@@ -9,11 +9,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 use test_support::kubernetes::binaries;
-use test_support::kubernetes::faults::Fault;
+use test_support::kubernetes::faults::ClusterFault;
 use test_support::real_nodes::{
-    Filesystem, ImageContent, Kit, KubeadmCluster, Options, RealNode, with_libraries, write_image,
+    ImageContent, KubeadmCluster, KubeadmOptions, NodeFilesystem, NodeKit, RealNode,
+    with_libraries, write_image,
 };
-use test_support::requirement::{self, patience};
+use test_support::requirement::{self, scaled_timeout};
 
 pub(crate) const IMAGE: &str = "registry.example/etcd-lifeboat:0.1.0";
 /// The same image, as another version.
@@ -24,34 +25,42 @@ pub(crate) const REPOSITORY: &str = "/var/lib/etcd-auto-backup";
 
 /// Polls until `condition` returns a value. Kubelet decisions can take minutes.
 pub(crate) fn wait_until<T>(what: &str, condition: impl FnMut() -> Option<T>) -> T {
-    let limit = patience(Duration::from_secs(300));
+    let limit = scaled_timeout(Duration::from_secs(300));
     // Each poll often runs kubectl.
     wait_within(limit, Duration::from_millis(500), what, condition)
 }
 
 /// A real kubeadm cluster with the etcd-lifeboat image loaded.
-pub(crate) struct Nodes {
+pub(crate) struct KubeadmFixture {
     pub cluster: KubeadmCluster,
     start: Instant,
 }
 
-impl Nodes {
+impl KubeadmFixture {
     /// Starts a cluster. Nothing is installed in it.
-    pub(crate) fn start(nodes: usize, filesystem: Filesystem) -> Option<Nodes> {
-        Nodes::start_with(Kit::require()?, nodes, filesystem)
+    pub(crate) fn start(nodes: usize, filesystem: NodeFilesystem) -> Option<KubeadmFixture> {
+        KubeadmFixture::start_with(NodeKit::require()?, nodes, filesystem)
     }
 
     /// Starts a cluster of other versions.
-    pub(crate) fn start_with(kit: Kit, nodes: usize, filesystem: Filesystem) -> Option<Nodes> {
-        let nodes = Nodes::start_empty(kit, nodes, filesystem);
+    pub(crate) fn start_with(
+        kit: NodeKit,
+        nodes: usize,
+        filesystem: NodeFilesystem,
+    ) -> Option<KubeadmFixture> {
+        let nodes = KubeadmFixture::start_empty(kit, nodes, filesystem);
         nodes.load();
         Some(nodes)
     }
 
     /// Starts a cluster without the image.
-    pub(crate) fn start_empty(kit: Kit, nodes: usize, filesystem: Filesystem) -> Nodes {
+    pub(crate) fn start_empty(
+        kit: NodeKit,
+        nodes: usize,
+        filesystem: NodeFilesystem,
+    ) -> KubeadmFixture {
         let start = Instant::now();
-        let options = Options {
+        let options = KubeadmOptions {
             kit,
             nodes,
             filesystem,
@@ -59,7 +68,7 @@ impl Nodes {
         let cluster = KubeadmCluster::start(options, &|step| {
             println!("{:6.1} s  {step}", start.elapsed().as_secs_f64());
         });
-        Nodes {
+        KubeadmFixture {
             cluster: cluster.unwrap(),
             start,
         }
@@ -112,7 +121,7 @@ impl Nodes {
         self.cluster.node(name).unwrap()
     }
 
-    pub(crate) fn fault(&mut self, fault: Fault, part: &str) {
+    pub(crate) fn fault(&mut self, fault: ClusterFault, part: &str) {
         self.step(&format!("{fault:?} {part}"));
         self.cluster.fault(fault, part).unwrap();
     }
@@ -278,7 +287,7 @@ impl Nodes {
     }
 }
 
-impl Drop for Nodes {
+impl Drop for KubeadmFixture {
     fn drop(&mut self) {
         self.step("the end");
         if !std::thread::panicking() {
@@ -299,7 +308,7 @@ impl Drop for Nodes {
 }
 
 /// helm, with these arguments, in the network of the nodes.
-pub(crate) fn helm(nodes: &Nodes, args: &[&str]) -> String {
+pub(crate) fn helm(nodes: &KubeadmFixture, args: &[&str]) -> String {
     let helm: PathBuf = binaries::require_tool(binaries::HELM).unwrap();
     let mut command: Command = nodes.cluster.command(&helm).unwrap();
     let output = command.args(args).output().unwrap();

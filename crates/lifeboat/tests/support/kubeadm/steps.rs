@@ -1,17 +1,17 @@
 //! Provides the actions and waits that tests on kubeadm nodes share.
 
-use super::{IMAGE, NAMESPACE, Nodes, REPOSITORY, wait_until};
+use super::{IMAGE, KubeadmFixture, NAMESPACE, REPOSITORY, wait_until};
 use crate::support::node::{lifeboat, pvc, text, told, wait_within};
 use serde_json::Value;
 use std::path::Path;
 use std::process::Child;
 use std::time::{Duration, Instant};
-use test_support::kubernetes::faults::Fault;
+use test_support::kubernetes::faults::ClusterFault;
 use test_support::real_nodes::{ImageContent, with_libraries, write_image};
 use test_support::requirement::skip;
 
 /// A local volume of a node, and a PersistentVolumeClaim that is bound to it.
-pub(crate) fn local_volume(nodes: &Nodes, name: &str, node: &str) {
+pub(crate) fn local_volume(nodes: &KubeadmFixture, name: &str, node: &str) {
     let dir = format!("/var/lib/{name}");
     nodes.node(node).run_ok(&["mkdir", &dir]).unwrap();
     let pvc = pvc(NAMESPACE, name);
@@ -36,7 +36,7 @@ spec:
 }
 
 /// Waits until an `EtcdBackup` ended. Returns its condition and the message.
-pub(crate) fn outcome(nodes: &Nodes, request: &str) -> (String, String) {
+pub(crate) fn outcome(nodes: &KubeadmFixture, request: &str) -> (String, String) {
     wait_until(&format!("the end of {request}"), || {
         let request = nodes.get(&["etcdbackup", request])?;
         let conditions = request["status"]["conditions"].as_array()?.clone();
@@ -49,14 +49,14 @@ pub(crate) fn outcome(nodes: &Nodes, request: &str) -> (String, String) {
     })
 }
 
-pub(crate) fn request(nodes: &Nodes, name: &str, claim: &str) -> (String, String) {
+pub(crate) fn request(nodes: &KubeadmFixture, name: &str, claim: &str) -> (String, String) {
     nodes.apply(&format!(
         "apiVersion: operator.openshift.io/v1alpha1\nkind: EtcdBackup\nmetadata: {{name: {name}}}\nspec: {{pvcName: '{claim}'}}\n"
     ));
     outcome(nodes, name)
 }
 
-pub(crate) fn newest_is_proven(nodes: &Nodes, node: &str) -> Value {
+pub(crate) fn newest_is_proven(nodes: &KubeadmFixture, node: &str) -> Value {
     let newest = nodes.kept(node).remove(0);
     let root = nodes.node(node).root();
     let backup = root.join(&REPOSITORY[1..]).join(&newest);
@@ -67,7 +67,7 @@ pub(crate) fn newest_is_proven(nodes: &Nodes, node: &str) -> Value {
 
 /// Replaces a node's backup server with a dynamically linked build that has a clock offset. All
 /// nodes share one clock, so only a preloaded library can change it.
-pub(crate) fn run_with_wrong_clock(nodes: &Nodes, node: &str, seconds: i64) -> bool {
+pub(crate) fn run_with_wrong_clock(nodes: &KubeadmFixture, node: &str, seconds: i64) -> bool {
     let mut libraries = std::fs::read_dir("/usr/lib").unwrap().flatten();
     let library = libraries.find_map(|entry| {
         let path = entry.path().join("faketime/libfaketime.so.1");
@@ -101,27 +101,27 @@ pub(crate) fn run_with_wrong_clock(nodes: &Nodes, node: &str, seconds: i64) -> b
 }
 
 /// Stops a static pod and waits for it to exit, which takes an API server half a minute.
-pub(crate) fn stop_static_pod(nodes: &mut Nodes, name: &str, node: &str) {
+pub(crate) fn stop_static_pod(nodes: &mut KubeadmFixture, name: &str, node: &str) {
     // containerd lists no containers right after it starts.
     wait_until(&format!("{name} to run"), || {
-        let running = nodes.node(node).processes_of(name).ok()?;
+        let running = nodes.node(node).container_pids(name).ok()?;
         (!running.is_empty()).then_some(())
     });
-    nodes.fault(Fault::Stop, &format!("{name}/{node}"));
+    nodes.fault(ClusterFault::Stop, &format!("{name}/{node}"));
     wait_until(&format!("the end of {name}"), || {
-        let left = nodes.node(node).processes_of(name).ok()?;
+        let left = nodes.node(node).container_pids(name).ok()?;
         left.is_empty().then_some(())
     });
 }
 
 /// Returns the restart count of a node's backup server.
-pub(crate) fn restarts(nodes: &Nodes, node: &str) -> Option<u64> {
+pub(crate) fn restarts(nodes: &KubeadmFixture, node: &str) -> Option<u64> {
     let pod = nodes.server(node)?;
     pod["status"]["containerStatuses"][0]["restartCount"].as_u64()
 }
 
 /// Returns each operator's restart count, or `None` unless all are running.
-pub(crate) fn operator_restarts(nodes: &Nodes) -> Option<Vec<u64>> {
+pub(crate) fn operator_restarts(nodes: &KubeadmFixture) -> Option<Vec<u64>> {
     let label = "app=etcd-lifeboat-operator";
     let pods = nodes.get(&["-n", NAMESPACE, "pods", "-l", label])?;
     let restarts = |pod: &Value| {
@@ -136,7 +136,7 @@ pub(crate) fn operator_restarts(nodes: &Nodes) -> Option<Vec<u64>> {
 
 /// Like `operator_restarts`, but waits until the counts are stable for longer than it takes to lose
 /// the lease.
-pub(crate) fn settled_operator_restarts(nodes: &Nodes) -> Vec<u64> {
+pub(crate) fn settled_operator_restarts(nodes: &KubeadmFixture) -> Vec<u64> {
     let mut last: Option<(Vec<u64>, Instant)> = None;
     wait_until("operators that go on", || {
         let found = operator_restarts(nodes);
@@ -153,7 +153,7 @@ pub(crate) fn settled_operator_restarts(nodes: &Nodes) -> Vec<u64> {
 }
 
 /// Waits until a run of the server on a node writes its snapshot.
-pub(crate) fn wait_for_a_run(nodes: &Nodes, node: &str) {
+pub(crate) fn wait_for_a_run(nodes: &KubeadmFixture, node: &str) {
     let repository = nodes.node(node).root().join(&REPOSITORY[1..]);
     let often = Duration::from_millis(10);
     wait_within(Duration::from_secs(300), often, "a run that writes", || {
@@ -166,7 +166,7 @@ pub(crate) fn wait_for_a_run(nodes: &Nodes, node: &str) {
 }
 
 /// Puts this many MiB into etcd.
-pub(crate) fn fill(nodes: &Nodes, node: &str, mib: usize) {
+pub(crate) fn fill(nodes: &KubeadmFixture, node: &str, mib: usize) {
     let put = "
         for number in $(seq 1 $1); do
             head -c 1048576 /dev/urandom | base64 -w0 | head -c 1048576 | etcdctl --endpoints=https://127.0.0.1:2379 \\
@@ -179,7 +179,7 @@ pub(crate) fn fill(nodes: &Nodes, node: &str, mib: usize) {
 }
 
 /// Leaves this share of the node's disk free.
-pub(crate) fn leave_free(nodes: &Nodes, node: &str, percent: u64) {
+pub(crate) fn leave_free(nodes: &KubeadmFixture, node: &str, percent: u64) {
     let take = "
         set -- $1 $(df --output=avail,size -B1 / | tail -1)
         fallocate -l $(($2 - $3 / 100 * $1)) /filler";
@@ -189,7 +189,7 @@ pub(crate) fn leave_free(nodes: &Nodes, node: &str, percent: u64) {
         .unwrap();
 }
 
-pub(crate) fn wait_for_pressure(nodes: &Nodes, node: &str, wanted: &str) {
+pub(crate) fn wait_for_pressure(nodes: &KubeadmFixture, node: &str, wanted: &str) {
     wait_until(&format!("DiskPressure {wanted}"), || {
         let node = nodes.get(&["node", node])?;
         let conditions = node["status"]["conditions"].as_array()?.clone();
@@ -209,13 +209,13 @@ spec: {containers: [{name: other, image: registry.k8s.io/pause:3.10.2}]}
 ";
 
 /// Returns a container's cgroup memory limit in bytes.
-pub(crate) fn memory_limit(nodes: &Nodes, container: &str) -> u64 {
+pub(crate) fn memory_limit(nodes: &KubeadmFixture, container: &str) -> u64 {
     let read = "
         path() { sed -n \"s/^[0-9]*:$1://p\" /proc/$pid/cgroup; }
         pid=$1
         cat /sys/fs/cgroup/memory$(path memory)/memory.limit_in_bytes 2> /dev/null || cat /sys/fs/cgroup$(path '')/memory.max";
     let node = nodes.node("node1");
-    let pid = node.processes_of(container).unwrap().remove(0);
+    let pid = node.container_pids(container).unwrap().remove(0);
     let printed = node.run_ok(&["bash", "-c", read, "read", &pid]).unwrap();
     printed.trim().parse().unwrap()
 }
@@ -225,7 +225,7 @@ pub(crate) fn memory_limit(nodes: &Nodes, container: &str) -> u64 {
 /// With cgroup v1, the kernel rejects a limit below the current usage (Linux:
 /// `mem_cgroup_resize_max` in mm/memcontrol-v1.c). The limit is therefore lowered to that point and
 /// never raised, and the container is killed when it needs more.
-pub(crate) fn squeeze_container(nodes: &Nodes, node: &str, container: &str) -> Child {
+pub(crate) fn squeeze_container(nodes: &KubeadmFixture, node: &str, container: &str) -> Child {
     let squeeze = "
         touch /run/squeeze
         while [ -e /run/squeeze ]; do

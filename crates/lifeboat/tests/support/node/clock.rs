@@ -1,11 +1,11 @@
 //! Provides a fake clock for backup servers, based on libfaketime.
 
-use super::Agent;
+use super::BackupServerProcess;
 use jiff::Timestamp;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use test_support::etcd_server::Server;
-use test_support::kubernetes::image::Image;
+use test_support::etcd_server::TestEtcd;
+use test_support::kubernetes::image::FakeImage;
 use test_support::requirement::skip;
 
 pub(crate) const HALF_AN_HOUR: i64 = 1800;
@@ -52,7 +52,7 @@ impl Clock {
     }
 
     /// Configures a simulated node's image to use this clock.
-    pub(crate) fn in_image(&self, image: Image) -> Image {
+    pub(crate) fn in_image(&self, image: FakeImage) -> FakeImage {
         const AT: &str = "/clock";
         let name = self.offset.file_name().unwrap().to_str().unwrap();
         let image = image
@@ -68,17 +68,17 @@ impl Clock {
     /// Starts a backup server on this clock.
     pub(crate) fn start(
         &self,
-        server: &Server,
+        server: &TestEtcd,
         repository: &Path,
         logs: &Path,
         more: &[&str],
-    ) -> Agent {
+    ) -> BackupServerProcess {
         let mut flags = more.to_vec();
         if !more.contains(&"--schedule") {
             flags.extend(["--schedule", "@every 1s"]);
         }
         let on_this_clock = |command: &mut Command| self.show_to(command);
-        Agent::start_as(on_this_clock, server, repository, logs, &flags)
+        BackupServerProcess::start_as(on_this_clock, server, repository, logs, &flags)
     }
 
     /// Lets a command see this clock.

@@ -3,24 +3,24 @@
 use super::{backup_once, fill, names, told};
 use std::path::PathBuf;
 use tempfile::TempDir;
-use test_support::etcd_binaries::require_usual;
-use test_support::etcd_server::Server;
+use test_support::etcd_binaries::require_default;
+use test_support::etcd_server::TestEtcd;
 
-pub(crate) struct Stage {
-    pub(crate) server: Server,
+pub(crate) struct RepositoryFixture {
+    pub(crate) server: TestEtcd,
     /// Contains the repository, and a `config` directory with a file to archive.
     pub(crate) dir: TempDir,
     pub(crate) repository: PathBuf,
 }
 
-impl Stage {
-    pub(crate) fn with_backups(number: usize) -> Option<Stage> {
-        let server = Server::start(&require_usual()?);
+impl RepositoryFixture {
+    pub(crate) fn with_backups(number: usize) -> Option<RepositoryFixture> {
+        let server = TestEtcd::start(&require_default()?);
         fill(&server, 1);
         let dir = TempDir::new().unwrap();
         std::fs::create_dir(dir.path().join("config")).unwrap();
         std::fs::write(dir.path().join("config/ca.key"), "secret").unwrap();
-        let stage = Stage {
+        let stage = RepositoryFixture {
             repository: dir.path().join("backups"),
             server,
             dir,

@@ -9,8 +9,8 @@ use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output};
 use std::time::{Duration, Instant};
-use test_support::etcd_binaries::Binaries;
-use test_support::etcd_server::{Options, Server};
+use test_support::etcd_binaries::EtcdInstallation;
+use test_support::etcd_server::{TestEtcd, TestEtcdOptions};
 
 pub(crate) fn command(args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_etcd-lifeboat"));
@@ -30,32 +30,41 @@ pub(crate) fn text(path: &Path) -> &str {
 const PATIENCE: Duration = Duration::from_secs(120);
 
 /// A running `backup-server`; dropping it kills it.
-pub(crate) struct Agent {
+pub(crate) struct BackupServerProcess {
     pub child: Child,
     pub log: PathBuf,
 }
 
-impl Agent {
-    pub(crate) fn start(server: &Server, repository: &Path, more: &[&str]) -> Agent {
-        Agent::start_logging_in(server, repository, repository.parent().unwrap(), more)
+impl BackupServerProcess {
+    pub(crate) fn start(
+        server: &TestEtcd,
+        repository: &Path,
+        more: &[&str],
+    ) -> BackupServerProcess {
+        BackupServerProcess::start_logging_in(
+            server,
+            repository,
+            repository.parent().unwrap(),
+            more,
+        )
     }
 
     pub(crate) fn start_logging_in(
-        server: &Server,
+        server: &TestEtcd,
         repository: &Path,
         log_dir: &Path,
         more: &[&str],
-    ) -> Agent {
-        Agent::start_as(|_| {}, server, repository, log_dir, more)
+    ) -> BackupServerProcess {
+        BackupServerProcess::start_as(|_| {}, server, repository, log_dir, more)
     }
 
     pub(crate) fn start_as(
         change: impl Fn(&mut Command),
-        server: &Server,
+        server: &TestEtcd,
         repository: &Path,
         log_dir: &Path,
         more: &[&str],
-    ) -> Agent {
+    ) -> BackupServerProcess {
         let log = log_dir.join("agent.log");
         let flags = [
             "backup-server",
@@ -74,7 +83,7 @@ impl Agent {
         let mut command = command(&[&flags, reserve, more].concat());
         change(&mut command);
         let child = command.stderr(log_file(&log)).spawn().unwrap();
-        Agent { child, log }
+        BackupServerProcess { child, log }
     }
 
     pub(crate) fn log(&self) -> String {
@@ -125,7 +134,7 @@ impl Agent {
     }
 }
 
-impl Drop for Agent {
+impl Drop for BackupServerProcess {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -230,7 +239,7 @@ pub(crate) fn names(repository: &Path, kind: &str) -> Vec<String> {
 }
 
 /// Builds a command that takes one backup with a minimal free space reserve.
-pub(crate) fn backup_command(server: &Server, repository: &Path, more: &[&str]) -> Command {
+pub(crate) fn backup_command(server: &TestEtcd, repository: &Path, more: &[&str]) -> Command {
     let flags = [
         "cluster-backup",
         "--backup-dir",
@@ -242,7 +251,7 @@ pub(crate) fn backup_command(server: &Server, repository: &Path, more: &[&str]) 
     command(&[&flags[..], &member, more].concat())
 }
 
-pub(crate) fn backup_once(server: &Server, repository: &Path, more: &[&str]) -> Output {
+pub(crate) fn backup_once(server: &TestEtcd, repository: &Path, more: &[&str]) -> Output {
     backup_command(server, repository, more).output().unwrap()
 }
 
@@ -280,20 +289,20 @@ pub(crate) fn examples(help: &str) -> Vec<String> {
 }
 
 /// A member with a cluster id that no other one has.
-pub(crate) fn another_cluster(binaries: &Binaries) -> Server {
-    let options = Options {
+pub(crate) fn another_cluster(binaries: &EtcdInstallation) -> TestEtcd {
+    let options = TestEtcdOptions {
         flags: vec!["--initial-cluster-token=another".into()],
-        ..Options::default()
+        ..TestEtcdOptions::default()
     };
-    Server::start_with(binaries, &options)
+    TestEtcd::start_with(binaries, &options)
 }
 
-pub(crate) fn fill(server: &Server, mib: usize) {
+pub(crate) fn fill(server: &TestEtcd, mib: usize) {
     let client = server.client();
     for number in 0..mib {
         client.put(format!("/big/{number}").as_bytes(), &vec![7; 1 << 20]);
     }
-    client.write_batch();
+    client.force_commit();
 }
 
 /// Changes a bit of this value wherever the snapshot of a backup has it.
@@ -309,26 +318,26 @@ pub(crate) fn damage_value(repository: &Path, name: &str, value: &[u8]) {
 }
 
 /// Writes pseudorandom values, so that their disk blocks are unique.
-pub(crate) fn fill_with_noise(server: &Server, mib: usize) {
+pub(crate) fn fill_with_noise(server: &TestEtcd, mib: usize) {
     put_noise(server, mib, 0);
 }
 
 /// Like `fill_with_noise`, but defragments, so that all snapshots are identical from their first
 /// MiB to near their end. Otherwise the commit before each snapshot could write to any free page.
-pub(crate) fn fill_with_packed_noise(server: &Server, mib: usize) {
+pub(crate) fn fill_with_packed_noise(server: &TestEtcd, mib: usize) {
     fill_with_noise(server, mib);
     server.client().defragment();
 }
 
 /// Replaces the noise and rewrites every page, so that nothing matches an earlier backup.
-pub(crate) fn renew_noise(server: &Server, mib: usize, seed: u64) {
+pub(crate) fn renew_noise(server: &TestEtcd, mib: usize, seed: u64) {
     put_noise(server, mib, seed);
     let client = server.client();
     client.compact(client.member_id_and_revision().1);
     client.defragment();
 }
 
-fn put_noise(server: &Server, mib: usize, seed: u64) {
+fn put_noise(server: &TestEtcd, mib: usize, seed: u64) {
     let client = server.client();
     let mut state = 0x9e37_79b9_7f4a_7c15u64 ^ seed;
     for number in 0..mib {
@@ -342,7 +351,7 @@ fn put_noise(server: &Server, mib: usize, seed: u64) {
         }
         client.put(format!("/noise/{number}").as_bytes(), &value);
     }
-    client.write_batch();
+    client.force_commit();
 }
 
 /// A PersistentVolumeClaim for the volume of the same name.
@@ -387,7 +396,7 @@ impl Drop for SmallDisk {
 }
 
 /// Returns the number of etcd's open read transactions. Each pins pages and so grows the database.
-pub(crate) fn open_reads(server: &Server) -> u64 {
+pub(crate) fn open_reads(server: &TestEtcd) -> u64 {
     // etcd updates the metric when a read transaction begins, which happens after a commit.
     server.client().put(b"counted", b"");
     std::thread::sleep(Duration::from_millis(200));

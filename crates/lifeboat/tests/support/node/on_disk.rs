@@ -5,27 +5,31 @@ use serde_json::Value;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use test_support::etcd_binaries::{Version, require, require_usual};
-use test_support::etcd_server::{Options, Server};
+use test_support::etcd_binaries::{EtcdMinorVersion, require, require_default};
+use test_support::etcd_server::{TestEtcd, TestEtcdOptions};
 use test_support::faulty_disk::FaultyDisk;
 
 /// A member whose data is on the disk, with some MiB of it.
-pub(crate) fn server_on(version: Option<Version>, disk: &FaultyDisk, mib: usize) -> Option<Server> {
+pub(crate) fn server_on(
+    version: Option<EtcdMinorVersion>,
+    disk: &FaultyDisk,
+    mib: usize,
+) -> Option<TestEtcd> {
     let binaries = match version {
         Some(version) => require(version)?,
-        None => require_usual()?,
+        None => require_default()?,
     };
-    let options = Options {
+    let options = TestEtcdOptions {
         disk: Some(disk.path().into()),
-        ..Options::default()
+        ..TestEtcdOptions::default()
     };
-    let server = Server::start_with(&binaries, &options);
+    let server = TestEtcd::start_with(&binaries, &options);
     fill_with_noise(&server, mib);
     Some(server)
 }
 
 /// Takes a backup and returns its metadata.
-pub(crate) fn backup(server: &Server, repository: &Path, source: &str) -> Value {
+pub(crate) fn backup(server: &TestEtcd, repository: &Path, source: &str) -> Value {
     let data_dir = server.data_dir();
     let flags = [
         "--source",

@@ -1,14 +1,14 @@
 //! Tests Azure Blob Storage, using the Azurite emulator and mock servers on loopback.
 
 use super::{BACKUPS, Node, open_with};
-use offsite::bucket::credential_audit::Harm;
+use offsite::bucket::credential_audit::WorstCaseDamage;
 use offsite::bucket::probe::probe;
-use offsite::store::{Put, StoreError, StoreSettings};
+use offsite::store::{PutOutcome, StoreError, StoreSettings};
 use test_support::azure_store::{ACCOUNT, Azurite, CONTAINER};
-use test_support::http_server::{HttpServer, answer};
+use test_support::http_server::{HttpServer, http_response};
 
 #[test]
-fn copies_go_to_azure_and_come_back() {
+fn backups_round_trip_through_azure() {
     let node = Node::new();
     let Some(server) = Azurite::start(node.dir.path()) else {
         return;
@@ -54,19 +54,19 @@ fn a_shared_access_signature_of_azure_is_enough() {
     let settings = [
         ("AZURE_STORAGE_ACCOUNT", ACCOUNT.to_string()),
         ("AZURE_STORAGE_ENDPOINT", server.endpoint()),
-        ("AZURE_STORAGE_SAS_TOKEN", server.shared_access()),
+        ("AZURE_STORAGE_SAS_TOKEN", server.sas_token()),
     ];
     let place = format!("az://{CONTAINER}");
     let store = open_with(&place, &settings, StoreSettings::default());
-    assert_eq!(store.put("a", "b".into()).unwrap(), Put::Created);
-    assert_eq!(store.put("a", "c".into()).unwrap(), Put::Exists);
+    assert_eq!(store.put("a", "b".into()).unwrap(), PutOutcome::Created);
+    assert_eq!(store.put("a", "c".into()).unwrap(), PutOutcome::Exists);
     assert_eq!(store.get("a", 1).unwrap(), "b");
     assert_eq!(store.list("").unwrap().len(), 1);
     // The emulator cannot remove anything with such a signature.
 }
 
 #[test]
-fn the_key_of_the_account_can_destroy_copies_and_a_signature_to_create_cannot_overwrite_them() {
+fn account_key_can_destroy_backups_but_a_create_only_sas_cannot() {
     let node = Node::new();
     let Some(server) = Azurite::start(node.dir.path()) else {
         return;
@@ -78,13 +78,13 @@ fn the_key_of_the_account_can_destroy_copies_and_a_signature_to_create_cannot_ov
     )];
     let with_key = open_with(&place, &key, StoreSettings::default());
     let theft = probe(&*with_key).theft.unwrap();
-    assert_eq!(theft.harm(), Harm::Destroyed);
+    assert_eq!(theft.worst_case(), WorstCaseDamage::Destroyed);
     assert!(with_key.list("lifeboat1").unwrap().is_empty());
 
     let signature = [
         ("AZURE_STORAGE_ACCOUNT", ACCOUNT.to_string()),
         ("AZURE_STORAGE_ENDPOINT", server.endpoint()),
-        ("AZURE_STORAGE_SAS_TOKEN", server.shared_access_for("lc")),
+        ("AZURE_STORAGE_SAS_TOKEN", server.sas_token_with("lc")),
     ];
     let store = open_with(&place, &signature, StoreSettings::default());
     // The emulator cannot say whether such a signature removes anything.
@@ -96,7 +96,7 @@ fn the_key_of_the_account_can_destroy_copies_and_a_signature_to_create_cannot_ov
 }
 
 #[test]
-fn a_blob_that_a_policy_of_azure_protects_is_a_refusal_so_that_a_cleanup_goes_on() {
+fn immutable_blob_is_reported_as_a_refusal() {
     // https://learn.microsoft.com/rest/api/storageservices/blob-batch
     let server = HttpServer::start(|request| {
         let _ = request.body();
@@ -126,18 +126,18 @@ fn a_service_account_is_an_identity_of_azure_by_its_token() {
     let authority = HttpServer::start(|request| {
         let body = String::from_utf8(request.body()).unwrap();
         match body.contains("client_assertion=token-of-the-pod") {
-            true => answer(
+            true => http_response(
                 200,
                 r#"{"access_token": "token-of-azure", "expires_in": 3600}"#,
             ),
-            false => answer(401, ""),
+            false => http_response(401, ""),
         }
     });
     let store = HttpServer::start(|request| {
         let _ = request.body();
         match request.headers["authorization"] == "Bearer token-of-azure" {
             true => b"HTTP/1.1 201 -\r\nETag: \"1\"\r\nContent-Length: 0\r\n\r\n".to_vec(),
-            false => answer(403, ""),
+            false => http_response(403, ""),
         }
     });
     let token = tempfile::NamedTempFile::new().unwrap();
@@ -160,7 +160,7 @@ fn a_service_account_is_an_identity_of_azure_by_its_token() {
         ),
     ];
     let store = open_with("az://backups", &settings, StoreSettings::default());
-    assert_eq!(store.put("a", "b".into()).unwrap(), Put::Created);
-    assert_eq!(store.put("c", "d".into()).unwrap(), Put::Created);
-    assert_eq!(authority.asked(), ["POST /tenant/oauth2/v2.0/token"]);
+    assert_eq!(store.put("a", "b".into()).unwrap(), PutOutcome::Created);
+    assert_eq!(store.put("c", "d".into()).unwrap(), PutOutcome::Created);
+    assert_eq!(authority.requests(), ["POST /tenant/oauth2/v2.0/token"]);
 }

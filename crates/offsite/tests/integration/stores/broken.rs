@@ -1,21 +1,21 @@
 //! Provides a store wrapper that fails selected reads and deletions.
 
 use bytes::Bytes;
-use offsite::store::{Put, Store, StoreError, StoredObject};
+use offsite::store::{PutOutcome, Store, StoreError, StoredObject};
 
-pub(crate) struct Broken<F> {
+pub(crate) struct FailingStoreWrapper<F> {
     store: Box<dyn Store + Send>,
     /// Takes the operation and the object's name, and returns whether to fail.
     fails: F,
 }
 
-impl<F: Fn(&str, &str) -> bool> Broken<F> {
+impl<F: Fn(&str, &str) -> bool> FailingStoreWrapper<F> {
     pub(crate) fn new(store: Box<dyn Store + Send>, fails: F) -> Self {
-        Broken { store, fails }
+        FailingStoreWrapper { store, fails }
     }
 }
 
-impl<F: Fn(&str, &str) -> bool + Sync> Store for Broken<F> {
+impl<F: Fn(&str, &str) -> bool + Sync> Store for FailingStoreWrapper<F> {
     fn name(&self) -> String {
         self.store.name()
     }
@@ -24,11 +24,11 @@ impl<F: Fn(&str, &str) -> bool + Sync> Store for Broken<F> {
         self.store.list(dir)
     }
 
-    fn dirs(&self, dir: &str) -> Result<Vec<String>, StoreError> {
-        self.store.dirs(dir)
+    fn list_dirs(&self, dir: &str) -> Result<Vec<String>, StoreError> {
+        self.store.list_dirs(dir)
     }
 
-    fn put(&self, name: &str, bytes: Bytes) -> Result<Put, StoreError> {
+    fn put(&self, name: &str, bytes: Bytes) -> Result<PutOutcome, StoreError> {
         self.store.put(name, bytes)
     }
 
@@ -52,8 +52,8 @@ impl<F: Fn(&str, &str) -> bool + Sync> Store for Broken<F> {
         self.store.size(name)
     }
 
-    fn get_part(&self, name: &str, start: u64, bytes: u64) -> Result<Bytes, StoreError> {
-        self.store.get_part(name, start, bytes)
+    fn get_range(&self, name: &str, start: u64, bytes: u64) -> Result<Bytes, StoreError> {
+        self.store.get_range(name, start, bytes)
     }
 
     fn remove(&self, name: &str) -> Result<(), StoreError> {

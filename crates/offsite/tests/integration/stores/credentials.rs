@@ -2,8 +2,8 @@
 
 use super::open;
 use jiff::{SignedDuration, Timestamp};
-use test_support::http_server::{HttpServer, Request, answer};
-use test_support::object_stores::{ADMINISTRATOR, S3, addresses};
+use test_support::http_server::{HttpServer, ReceivedRequest, http_response};
+use test_support::object_stores::{ADMINISTRATOR, TestS3Server, addresses};
 
 /// Returns credentials in the format of AWS's services.
 fn as_json() -> String {
@@ -16,28 +16,28 @@ fn as_json() -> String {
 
 /// Puts objects with credentials from a mock service, and returns the requests that it received.
 fn put_with(
-    service: impl Fn(&mut Request) -> Vec<u8> + Send + Sync + 'static,
+    service: impl Fn(&mut ReceivedRequest) -> Vec<u8> + Send + Sync + 'static,
     settings: impl Fn(&str) -> Vec<(&'static str, String)>,
 ) -> Option<Vec<String>> {
     let dir = tempfile::tempdir().unwrap();
-    let server = S3::start(dir.path())?;
+    let server = TestS3Server::start(dir.path())?;
     let service = HttpServer::start(service);
     let mut all = addresses(&server.address, &service.address);
     all.extend(settings(&format!("http://{}", service.address)));
     let store = open(&all);
     store.put("a", "b".into()).unwrap();
     store.put("c", "d".into()).unwrap();
-    Some(service.asked())
+    Some(service.requests())
 }
 
 #[test]
-fn a_machine_in_the_cloud_has_a_role_if_a_person_has_chosen_that() {
+fn instance_role_is_used_if_the_user_opts_in() {
     let asked = put_with(
         |request| match request.what.as_str() {
-            "PUT /latest/api/token" => answer(200, "ticket"),
-            _ if request.headers["x-aws-ec2-metadata-token"] != "ticket" => answer(401, ""),
-            "GET /latest/meta-data/iam/security-credentials/" => answer(200, "role"),
-            _ => answer(200, &as_json()),
+            "PUT /latest/api/token" => http_response(200, "ticket"),
+            _ if request.headers["x-aws-ec2-metadata-token"] != "ticket" => http_response(401, ""),
+            "GET /latest/meta-data/iam/security-credentials/" => http_response(200, "role"),
+            _ => http_response(200, &as_json()),
         },
         |_| Vec::new(),
     );
@@ -55,7 +55,7 @@ fn a_service_account_has_a_role_by_its_token() {
             let (user, password) = ADMINISTRATOR;
             let expires = Timestamp::now() + SignedDuration::from_hours(1);
             let is_ours = request.what.contains("WebIdentityToken=token-of-the-pod");
-            answer(
+            http_response(
                 if is_ours { 200 } else { 403 },
                 &format!(
                     "<AssumeRoleWithWebIdentityResponse><AssumeRoleWithWebIdentityResult><Credentials>\
@@ -82,8 +82,8 @@ fn a_pod_has_a_role_by_the_service_of_its_node() {
     let path = token.path().to_str().unwrap().to_string();
     let asked = put_with(
         |request| match request.headers["authorization"].as_str() {
-            "token-of-the-pod" => answer(200, &as_json()),
-            _ => answer(401, ""),
+            "token-of-the-pod" => http_response(200, &as_json()),
+            _ => http_response(401, ""),
         },
         |service| {
             vec![
@@ -99,12 +99,12 @@ fn a_pod_has_a_role_by_the_service_of_its_node() {
 }
 
 #[test]
-fn a_password_can_change_while_a_copy_is_made() {
+fn secret_key_can_rotate_during_an_upload() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(server) = S3::start(dir.path()) else {
+    let Some(server) = TestS3Server::start(dir.path()) else {
         return;
     };
-    let store = open(&server.settings());
+    let store = open(&server.client_env());
     let password = store.1.path().join("AWS_SECRET_ACCESS_KEY");
     std::fs::write(&password, "falsch").unwrap();
     assert!(store.put("a", "b".into()).is_err());

@@ -3,13 +3,13 @@
 use super::{BACKUPS, Node, open, open_with};
 use jiff::{SignedDuration, Timestamp};
 use offsite::format::ROOT;
-use offsite::store::{Put, StoreSettings};
+use offsite::store::{PutOutcome, StoreSettings};
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
-use test_support::http_server::{HttpServer, Request, answer};
-use test_support::object_stores::{BUCKET, S3, addresses};
+use test_support::http_server::{HttpServer, ReceivedRequest, http_response};
+use test_support::object_stores::{BUCKET, TestS3Server, addresses};
 use test_support::store_programs::is_used;
 
 /// What goes wrong with one request.
@@ -43,43 +43,43 @@ const FAULTS: [Fault; 9] = [
     Fault::Busy(429),
 ];
 
-fn through(fault: Fault, request: &mut Request, store: &str) -> Vec<u8> {
+fn through(fault: Fault, request: &mut ReceivedRequest, store: &str) -> Vec<u8> {
     let mut body = match fault {
         Fault::Lost => return Vec::new(),
-        Fault::Busy(status) => return answer(status, "<Code>SlowDown</Code>"),
+        Fault::Busy(status) => return http_response(status, "<Code>SlowDown</Code>"),
         _ => request.body(),
     };
     match fault {
         Fault::Cut => {
-            request.pass_on(store, &body[..body.len() / 2]);
+            request.forward(store, &body[..body.len() / 2]);
             Vec::new()
         }
         Fault::AnswerLost => {
-            request.pass_on(store, &body);
+            request.forward(store, &body);
             Vec::new()
         }
         Fault::AnswerCut => {
-            let mut answer = request.pass_on(store, &body);
+            let mut answer = request.forward(store, &body);
             answer.truncate(answer.len() * 3 / 4);
             answer
         }
         Fault::Twice => {
-            request.pass_on(store, &body);
-            request.pass_on(store, &body)
+            request.forward(store, &body);
+            request.forward(store, &body)
         }
         _ => {
             if let Some(byte) = body.last_mut() {
                 *byte ^= 1;
             }
-            request.pass_on(store, &body)
+            request.forward(store, &body)
         }
     }
 }
 
 #[test]
-fn whatever_happens_to_a_request_the_copy_is_made_and_comes_back() {
+fn upload_survives_any_single_request_fault() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(server) = S3::start(dir.path()) else {
+    let Some(server) = TestS3Server::start(dir.path()) else {
         return;
     };
     std::thread::scope(|scope| {
@@ -99,7 +99,7 @@ fn whatever_happens_to_a_request_the_copy_is_made_and_comes_back() {
     });
 }
 
-fn copy_with(fault: Fault, index: usize, server: &S3) {
+fn copy_with(fault: Fault, index: usize, server: &TestS3Server) {
     let asked = Arc::new(AtomicUsize::new(0));
     let (count, store) = (asked.clone(), server.address.clone());
     let line = HttpServer::start(move |request| {
@@ -108,12 +108,12 @@ fn copy_with(fault: Fault, index: usize, server: &S3) {
             return through(fault, request, &store);
         }
         let body = request.body();
-        request.pass_on(&store, &body)
+        request.forward(&store, &body)
     });
     let when = format!("{fault:?} at request {index}");
     let place = format!("s3://{BUCKET}/{when}").replace(' ', "-");
     let place = place.replace(['(', ')'], "");
-    let mut settings = server.settings();
+    let mut settings = server.client_env();
     settings.push(("AWS_ENDPOINT_URL", format!("http://{}", line.address)));
     let store = open_with(&place, &settings, StoreSettings::default());
     let node = Node::new();
@@ -123,29 +123,29 @@ fn copy_with(fault: Fault, index: usize, server: &S3) {
         node.copy(BACKUPS[0], &*store).unwrap();
     }
     assert!(asked.load(Ordering::Relaxed) > index, "{when}");
-    let direct = open_with(&place, &server.settings(), StoreSettings::default());
+    let direct = open_with(&place, &server.client_env(), StoreSettings::default());
     assert_eq!(node.assert_all_come_back(&*direct, &when), 1);
 }
 
 #[test]
-fn a_copy_comes_back_though_each_object_is_changed_on_its_way_once() {
+fn download_retries_objects_corrupted_in_transit() {
     let node = Node::new();
-    let Some(server) = S3::start(node.dir.path()) else {
+    let Some(server) = TestS3Server::start(node.dir.path()) else {
         return;
     };
-    let direct = open(&server.settings());
+    let direct = open(&server.client_env());
     node.copy(BACKUPS[0], &*direct).unwrap();
     let (store, seen) = (server.address.clone(), Mutex::new(BTreeSet::new()));
     let line = HttpServer::start(move |request| {
         let body = request.body();
-        let mut answer = request.pass_on(&store, &body);
+        let mut answer = request.forward(&store, &body);
         let is_object = request.what.starts_with("GET") && request.what.contains(".age");
         if is_object && seen.lock().unwrap().insert(request.what.clone()) {
             *answer.last_mut().unwrap() ^= 1;
         }
         answer
     });
-    let mut settings = server.settings();
+    let mut settings = server.client_env();
     settings.push(("AWS_ENDPOINT_URL", format!("http://{}", line.address)));
     assert_eq!(node.assert_all_come_back(&*open(&settings), "changed"), 1);
     // No object is marked as corrupt.
@@ -158,15 +158,15 @@ fn a_copy_comes_back_though_each_object_is_changed_on_its_way_once() {
 }
 
 #[test]
-fn a_store_whose_clock_is_an_hour_off_gets_no_copy() {
+fn upload_is_refused_if_the_store_clock_is_an_hour_off() {
     let node = Node::new();
-    let Some(server) = S3::start(node.dir.path()) else {
+    let Some(server) = TestS3Server::start(node.dir.path()) else {
         return;
     };
     let store = server.address.clone();
     let line = HttpServer::start(move |request| {
         let body = request.body();
-        let answer = request.pass_on(&store, &body);
+        let answer = request.forward(&store, &body);
         let answer = String::from_utf8_lossy(&answer).into_owned();
         let then = Timestamp::now() + SignedDuration::from_hours(1);
         let then = then.strftime("Date: %a, %d %b %Y %H:%M:%S GMT").to_string();
@@ -176,7 +176,7 @@ fn a_store_whose_clock_is_an_hour_off_gets_no_copy() {
         });
         lines.collect::<Vec<_>>().join("\r\n").into_bytes()
     });
-    let mut settings = server.settings();
+    let mut settings = server.client_env();
     settings.push(("AWS_ENDPOINT_URL", format!("http://{}", line.address)));
     let store = open(&settings);
     let error = node.copy(BACKUPS[0], &*store).unwrap_err().to_string();
@@ -184,21 +184,21 @@ fn a_store_whose_clock_is_an_hour_off_gets_no_copy() {
 }
 
 #[test]
-fn a_limit_for_the_line_holds() {
+fn bandwidth_limit_is_enforced() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(server) = S3::start(dir.path()) else {
+    let Some(server) = TestS3Server::start(dir.path()) else {
         return;
     };
     let settings = StoreSettings {
         max_bytes_per_s: Some(4 << 20),
         ..StoreSettings::default()
     };
-    let store = open_with("s3://backups", &server.settings(), settings);
+    let store = open_with("s3://backups", &server.client_env(), settings);
     let start = Instant::now();
     let bytes = vec![7; 2 << 20];
     assert_eq!(
         store.put("large", bytes.clone().into()).unwrap(),
-        Put::Created
+        PutOutcome::Created
     );
     assert!(start.elapsed() > Duration::from_millis(400));
     assert_eq!(store.get("large", 2 << 20).unwrap(), bytes);
@@ -206,7 +206,7 @@ fn a_limit_for_the_line_holds() {
 
 #[test]
 fn a_store_without_space_is_not_one_with_wrong_credentials() {
-    let others = HttpServer::start(|_| answer(404, ""));
+    let others = HttpServer::start(|_| http_response(404, ""));
     for (status, code) in [
         (403, "QuotaExceeded"),
         (400, "XMinioAdminBucketQuotaExceeded"),
@@ -214,7 +214,7 @@ fn a_store_without_space_is_not_one_with_wrong_credentials() {
         let full = HttpServer::start(move |request| {
             let _ = request.body();
             let error = format!("<Error><Code>{code}</Code><Message>no</Message></Error>");
-            answer(status, &error)
+            http_response(status, &error)
         });
         let mut settings = addresses(&full.address, &others.address);
         settings.push(("AWS_ACCESS_KEY_ID", "a".into()));

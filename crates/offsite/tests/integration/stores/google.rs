@@ -4,16 +4,19 @@
 use super::{BACKUPS, Node, open_with};
 use offsite::store::StoreSettings;
 use std::process::Command;
-use test_support::http_server::{HttpServer, answer};
-use test_support::object_stores::{BUCKET, S3, pass_on_as_administrator};
+use test_support::http_server::{HttpServer, http_response};
+use test_support::object_stores::{BUCKET, TestS3Server, forward_as_administrator};
 
 /// A store that accepts these tokens.
-fn google(server: &S3, accepts: impl Fn(&str) -> bool + Send + Sync + 'static) -> HttpServer {
+fn google(
+    server: &TestS3Server,
+    accepts: impl Fn(&str) -> bool + Send + Sync + 'static,
+) -> HttpServer {
     let store = server.address.clone();
     HttpServer::start(move |request| {
         let token = request.headers["authorization"].strip_prefix("Bearer ");
         if !token.is_some_and(&accepts) {
-            return answer(401, "");
+            return http_response(401, "");
         }
         if request
             .headers
@@ -30,24 +33,24 @@ fn google(server: &S3, accepts: impl Fn(&str) -> bool + Send + Sync + 'static) -
             .iter()
             .fold(path.to_string(), |path, (from, to)| path.replace(from, to));
         let what = format!("{path}?{query}");
-        pass_on_as_administrator(&store, request, &what)
+        forward_as_administrator(&store, request, &what)
     })
 }
 
 #[test]
-fn copies_go_to_google_with_the_account_of_the_machine_and_come_back() {
+fn backups_round_trip_through_google_with_the_instance_account() {
     let node = Node::new();
-    let Some(server) = S3::start(node.dir.path()) else {
+    let Some(server) = TestS3Server::start(node.dir.path()) else {
         return;
     };
     let store = google(&server, |token| token == "token-of-the-machine");
     let machine = HttpServer::start(|request| {
         match request.headers["metadata-flavor"] == "Google" {
-            true => answer(
+            true => http_response(
                 200,
                 r#"{"access_token": "token-of-the-machine", "expires_in": 3599, "token_type": "Bearer"}"#,
             ),
-            false => answer(403, ""),
+            false => http_response(403, ""),
         }
     });
     let settings = [
@@ -60,13 +63,13 @@ fn copies_go_to_google_with_the_account_of_the_machine_and_come_back() {
     assert!(!node.copy(BACKUPS[1], &*store).unwrap().existed);
     assert_eq!(node.assert_all_come_back(&*store, "both"), 2);
     let asked = "GET /computeMetadata/v1/instance/service-accounts/default/token";
-    assert_eq!(machine.asked(), [asked]);
+    assert_eq!(machine.requests(), [asked]);
 }
 
 #[test]
 fn a_key_file_of_google_can_be_the_content_of_a_secret() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(server) = S3::start(dir.path()) else {
+    let Some(server) = TestS3Server::start(dir.path()) else {
         return;
     };
     // A JWT has a header, claims and a signature.

@@ -1,21 +1,21 @@
 //! Tests that objects that a store loses, corrupts or archives are detected, reported and resent.
 
-use super::broken::Broken;
+use super::broken::FailingStoreWrapper;
 use super::{BACKUPS, Node, open_with};
-use disk::progress::{Monitor, Silent};
+use disk::progress::{NoopMonitor, ProgressMonitor};
 use jiff::{SignedDuration, Timestamp};
-use offsite::catalog::filter::Whose;
-use offsite::catalog::restorability::{Condition, conditions};
-use offsite::download::backup::{copies, fetch, manifest};
+use offsite::catalog::filter::OffsiteFilter;
+use offsite::catalog::restorability::{Restorability, check_restorability};
+use offsite::download::backup::{fetch, list_backups, load_manifest};
 use offsite::download::error::FetchError;
 use offsite::download::verify::verify;
 use offsite::encryption::Identities;
-use offsite::format::Loss;
-use offsite::format::{Beside, Key, Kind, LineageId};
+use offsite::format::ObjectLoss;
+use offsite::format::{CompanionObject, LineageId, OffsiteKey, OffsiteObjectKind};
 use offsite::prune::prune;
-use offsite::store::{Lock, Store, StoreSettings, StoreUrl};
-use offsite::upload::backup::Copied;
-use repository::directory::name_of;
+use offsite::store::{ObjectLockMode, Store, StoreSettings, StoreUrl};
+use offsite::upload::backup::UploadOutcome;
+use repository::directory::format_backup_name;
 use ring::digest::{SHA256, digest};
 use std::ops::ControlFlow;
 use std::path::PathBuf;
@@ -23,8 +23,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 use tempfile::TempDir;
-use test_support::http_server::{HttpServer, answer};
-use test_support::object_stores::S3;
+use test_support::http_server::{HttpServer, http_response};
+use test_support::object_stores::TestS3Server;
 use text::hex::hex;
 
 fn directory(node: &Node) -> Box<dyn Store + Send> {
@@ -50,13 +50,13 @@ fn damage(pack: &PathBuf) {
 }
 
 /// Returns the conditions that `list` shows for the backups, newest first.
-fn shown(store: &dyn Store) -> Vec<Condition> {
-    let mut copies = copies(store, &Whose::default()).unwrap();
-    conditions(store, &mut copies).unwrap()
+fn shown(store: &dyn Store) -> Vec<Restorability> {
+    let mut copies = list_backups(store, &OffsiteFilter::default()).unwrap();
+    check_restorability(store, &mut copies).unwrap()
 }
 
 #[test]
-fn the_next_copy_comes_back_though_the_store_has_damaged_what_it_would_share() {
+fn next_upload_does_not_reuse_a_corrupt_pack() {
     let node = Node::new();
     let store = directory(&node);
     node.copy(BACKUPS[0], &*store).unwrap();
@@ -66,15 +66,15 @@ fn the_next_copy_comes_back_though_the_store_has_damaged_what_it_would_share() {
     assert_eq!(lost.len(), 1);
     assert_eq!(
         (&*lost[0].backup, lost[0].loss),
-        (BACKUPS[0], Loss::Damaged)
+        (BACKUPS[0], ObjectLoss::Damaged)
     );
     assert!(copied.health.read_at.is_none(), "nothing was whole");
-    let newest = &copies(&*store, &Whose::default()).unwrap()[0];
+    let newest = &list_backups(&*store, &OffsiteFilter::default()).unwrap()[0];
     let identities = Identities::read(&node.path("private")).unwrap();
-    verify(&*store, newest, Some(&identities), None, &Silent).unwrap();
+    verify(&*store, newest, Some(&identities), None, &NoopMonitor).unwrap();
     let conditions = shown(&*store);
-    assert!(matches!(conditions[0], Condition::Whole { .. }));
-    assert_eq!(conditions[1], Condition::Lost(Loss::Damaged));
+    assert!(matches!(conditions[0], Restorability::Whole { .. }));
+    assert_eq!(conditions[1], Restorability::Lost(ObjectLoss::Damaged));
 }
 
 #[test]
@@ -93,7 +93,7 @@ fn a_loss_that_only_a_read_shows_is_known_until_a_read_is_good() {
     };
     assert_eq!(lost(1), 1);
     // Without the marker, a listing shows only correct names and sizes.
-    let mark = Beside::Damaged.name(pack.to_str().unwrap());
+    let mark = CompanionObject::Damaged.name(pack.to_str().unwrap());
     std::fs::remove_file(mark).unwrap();
     assert_eq!(lost(2), 1);
     std::fs::write(&pack, whole).unwrap();
@@ -101,14 +101,14 @@ fn a_loss_that_only_a_read_shows_is_known_until_a_read_is_good() {
 }
 
 #[test]
-fn a_false_note_of_damage_loses_no_copy_if_the_node_can_read() {
+fn false_corruption_marker_is_ignored_if_the_node_can_read() {
     let node = Node::new();
     let store = directory(&node);
     node.copy(BACKUPS[0], &*store).unwrap();
     node.copy(BACKUPS[0], &*store).unwrap();
     let all = store.list("lifeboat1").unwrap().into_iter();
     for pack in all.filter(|object| object.name.contains("/data/")) {
-        let mark = Beside::Damaged.name(&pack.name);
+        let mark = CompanionObject::Damaged.name(&pack.name);
         store.put(&mark, "false".into()).unwrap();
     }
     for _ in 0..2 {
@@ -117,12 +117,12 @@ fn a_false_note_of_damage_loses_no_copy_if_the_node_can_read() {
     }
     // Listings reflect the correction after the next upload.
     node.copy(BACKUPS[1], &*store).unwrap();
-    let is_whole = |one: &Condition| matches!(one, Condition::Whole { .. });
+    let is_whole = |one: &Restorability| matches!(one, Restorability::Whole { .. });
     assert!(shown(&*store).iter().all(is_whole));
 }
 
 #[test]
-fn damage_of_copies_from_before_a_node_was_built_again_is_found_though_nothing_knows_them() {
+fn corruption_is_found_in_backups_from_before_a_node_rebuild() {
     let node = Node::new();
     let store = directory(&node);
     let start = Timestamp::now();
@@ -132,23 +132,23 @@ fn damage_of_copies_from_before_a_node_was_built_again_is_found_though_nothing_k
     std::fs::create_dir(node.path("states")).unwrap();
     node.copy_at(start, BACKUPS[1], &*store).unwrap();
     damage(&old);
-    let is_whole = |one: &Condition| matches!(one, Condition::Whole { .. });
+    let is_whole = |one: &Restorability| matches!(one, Restorability::Whole { .. });
     assert!(shown(&*store).iter().all(is_whole), "nobody has looked");
     let tomorrow = start + SignedDuration::from_hours(25);
     node.copy_at(tomorrow, BACKUPS[1], &*store).unwrap();
     let shown = shown(&*store);
     assert!(
-        is_whole(&shown[0]) && shown[1] == Condition::Lost(Loss::Damaged),
+        is_whole(&shown[0]) && shown[1] == Restorability::Lost(ObjectLoss::Damaged),
         "{shown:?}"
     );
 }
 
 #[test]
-fn a_cluster_that_was_built_again_with_the_same_id_has_copies_of_its_own() {
+fn rebuilt_cluster_with_the_same_id_gets_a_new_lineage() {
     let node = Node::new();
     let store = directory(&node);
-    let lineage = |copied: Copied| {
-        let key = Key::parse_short(&copied.copy.manifest).unwrap();
+    let lineage = |copied: UploadOutcome| {
+        let key = OffsiteKey::parse_relative(&copied.copy.manifest).unwrap();
         (key.holder.cluster, key.holder.lineage)
     };
     let now = Timestamp::now();
@@ -167,7 +167,7 @@ fn a_cluster_that_was_built_again_with_the_same_id_has_copies_of_its_own() {
 }
 
 #[test]
-fn a_node_that_removes_each_backup_after_its_copy_still_sends_only_changes() {
+fn uploads_stay_incremental_without_earlier_local_backups() {
     let node = Node::new();
     let store = directory(&node);
     let lineages = BACKUPS.map(|name| {
@@ -175,19 +175,21 @@ fn a_node_that_removes_each_backup_after_its_copy_still_sends_only_changes() {
         // The node has no earlier backup to compare with.
         backup.record.life = Some(name.into());
         let copied = node.copy_of(Timestamp::now(), &backup, &*store).unwrap();
-        Key::parse_short(&copied.copy.manifest).unwrap().holder
+        OffsiteKey::parse_relative(&copied.copy.manifest)
+            .unwrap()
+            .holder
     });
     assert_eq!(lineages[0], lineages[1]);
 }
 
 #[test]
-fn a_note_on_a_manifest_lets_the_node_copy_again_and_hides_no_whole_copy() {
+fn manifest_marker_triggers_an_upload_and_hides_no_backup() {
     let node = Node::new();
     let store = directory(&node);
     let first = node.copy(BACKUPS[0], &*store).unwrap();
-    let note = Beside::Damaged.name(&format!("lifeboat1/{}", first.copy.manifest));
+    let note = CompanionObject::Damaged.name(&format!("lifeboat1/{}", first.copy.manifest));
     store.put(&note, "a bad cable".into()).unwrap();
-    let unable_to_read = Broken::new(directory(&node), |what, _| what == "read");
+    let unable_to_read = FailingStoreWrapper::new(directory(&node), |what, _| what == "read");
     let later = Timestamp::now() + SignedDuration::from_mins(1);
     assert!(
         !node
@@ -195,33 +197,36 @@ fn a_note_on_a_manifest_lets_the_node_copy_again_and_hides_no_whole_copy() {
             .unwrap()
             .existed
     );
-    let is_whole = |condition: &Condition| matches!(condition, Condition::Whole { .. });
+    let is_whole = |condition: &Restorability| matches!(condition, Restorability::Whole { .. });
     assert_eq!(shown(&*store).iter().filter(|one| is_whole(one)).count(), 2);
 }
 
 #[test]
-fn a_node_that_can_read_believes_no_wrong_note_on_a_manifest() {
+fn false_manifest_marker_is_ignored_if_the_node_can_read() {
     let node = Node::new();
     let store = directory(&node);
     let first = node.copy(BACKUPS[0], &*store).unwrap();
     // This uses up the node's reads for the day.
     node.copy(BACKUPS[0], &*store).unwrap();
-    let note = Beside::Damaged.name(&format!("lifeboat1/{}", first.copy.manifest));
+    let note = CompanionObject::Damaged.name(&format!("lifeboat1/{}", first.copy.manifest));
     store.put(&note, "a bad cable".into()).unwrap();
     let later = Timestamp::now() + SignedDuration::from_mins(1);
     assert!(node.copy_at(later, BACKUPS[0], &*store).unwrap().existed);
 }
 
 #[test]
-fn a_cleanup_that_cannot_see_what_the_last_copy_needs_removes_none_of_its_node() {
+fn prune_skips_a_node_whose_needed_packs_are_unknown() {
     let node = Node::new();
     let store = directory(&node);
     let now = Timestamp::now();
     for name in BACKUPS {
         node.copy(name, &*store).unwrap();
     }
-    let mut newest = copies(&*store, &Whose::default()).unwrap().remove(0).key;
-    let needs = Beside::Needs.name(&newest.to_string());
+    let mut newest = list_backups(&*store, &OffsiteFilter::default())
+        .unwrap()
+        .remove(0)
+        .key;
+    let needs = CompanionObject::Needs.name(&newest.to_string());
     let mut put = |expires, kind| {
         (newest.expires, newest.kind) = (expires, kind);
         store.put(&newest.to_string(), "x".into()).unwrap();
@@ -230,19 +235,19 @@ fn a_cleanup_that_cannot_see_what_the_last_copy_needs_removes_none_of_its_node()
     let (backup, revision) = ("2026-12-01_000000".into(), 1);
     put(
         now - SignedDuration::from_hours(99),
-        Kind::Manifest { backup, revision },
+        OffsiteObjectKind::Manifest { backup, revision },
     );
     // The cluster was built again.
-    let (backup, revision) = (name_of(now), 1);
+    let (backup, revision) = (format_backup_name(now), 1);
     put(
         now + SignedDuration::from_hours(99),
-        Kind::Manifest { backup, revision },
+        OffsiteObjectKind::Manifest { backup, revision },
     );
-    let failing = Broken::new(directory(&node), move |_, name| name == needs);
-    let pruned = prune(&failing, &Whose::default(), false, false).unwrap();
+    let failing = FailingStoreWrapper::new(directory(&node), move |_, name| name == needs);
+    let pruned = prune(&failing, &OffsiteFilter::default(), false, false).unwrap();
     assert_eq!((pruned.removed, pruned.refused), (0, 1));
     assert_eq!(
-        prune(&*store, &Whose::default(), false, false)
+        prune(&*store, &OffsiteFilter::default(), false, false)
             .unwrap()
             .removed,
         1
@@ -250,7 +255,7 @@ fn a_cleanup_that_cannot_see_what_the_last_copy_needs_removes_none_of_its_node()
 }
 
 #[test]
-fn an_object_that_cannot_be_read_for_a_day_is_lost_and_hides_no_other_damage() {
+fn object_unreadable_for_a_day_is_treated_as_lost() {
     let node = Node::new();
     let start = Timestamp::now();
     node.copy_at(start, BACKUPS[0], &*directory(&node)).unwrap();
@@ -260,13 +265,22 @@ fn an_object_that_cannot_be_read_for_a_day_is_lost_and_hides_no_other_damage() {
     let copied = node.copy_at(start + day, BACKUPS[1], &*directory(&node));
     assert_eq!(copied.unwrap().health.read_at, Some(start + day));
 
-    let store = Broken::new(directory(&node), move |what, name| {
+    let store = FailingStoreWrapper::new(directory(&node), move |what, name| {
         what == "read" && name.ends_with(&first)
     });
-    let all = copies(&store, &Whose::default()).unwrap();
+    let all = list_backups(&store, &OffsiteFilter::default()).unwrap();
     let identities = Identities::read(&node.path("private")).unwrap();
     let to = node.path("states");
-    let error = fetch(&store, &all[1], Some(&identities), None, &to, None, &Silent).unwrap_err();
+    let error = fetch(
+        &store,
+        &all[1],
+        Some(&identities),
+        None,
+        &to,
+        None,
+        &NoopMonitor,
+    )
+    .unwrap_err();
     assert!(
         error.is_lost(),
         "`latest` goes on with an older copy: {error}"
@@ -277,12 +291,12 @@ fn an_object_that_cannot_be_read_for_a_day_is_lost_and_hides_no_other_damage() {
     assert_eq!(copied.health.lost, [], "it may come back");
     let copied = node.copy_at(start + day * 3, BACKUPS[1], &store).unwrap();
     assert_eq!(copied.health.lost[0].backup, BACKUPS[0]);
-    let newest = &copies(&store, &Whose::default()).unwrap()[0];
-    verify(&store, newest, Some(&identities), None, &Silent).unwrap();
+    let newest = &list_backups(&store, &OffsiteFilter::default()).unwrap()[0];
+    verify(&store, newest, Some(&identities), None, &NoopMonitor).unwrap();
 }
 
 #[test]
-fn packs_are_read_side_by_side_and_the_first_damaged_one_is_named() {
+fn packs_are_read_concurrently_and_the_first_corrupt_one_is_named() {
     let node = Node::new();
     // Too much for one pack, and zstd cannot make it smaller.
     let mut large = vec![0; 5 << 20];
@@ -297,15 +311,15 @@ fn packs_are_read_side_by_side_and_the_first_damaged_one_is_named() {
     assert_eq!(node.assert_all_come_back(&*directory(&node), "whole"), 1);
 
     packs(&node, &*directory(&node)).iter().for_each(damage);
-    let newest = copies(&*directory(&node), &Whose::default()).unwrap();
+    let newest = list_backups(&*directory(&node), &OffsiteFilter::default()).unwrap();
     let identities = Identities::read(&node.path("private")).unwrap();
-    let listed = manifest(&*directory(&node), &newest[0].key, Some(&identities), None);
+    let listed = load_manifest(&*directory(&node), &newest[0].key, Some(&identities), None);
     let listed = listed.unwrap().head.packs;
     let [first, second] = [0, 1].map(|index| listed[index].key.clone());
 
     let (sender, asked) = mpsc::channel();
     let asked = Mutex::new(asked);
-    let store = Broken::new(directory(&node), |what, name| {
+    let store = FailingStoreWrapper::new(directory(&node), |what, name| {
         if what == "read" && name.ends_with(&second) {
             sender.send(()).unwrap();
         } else if what == "read" && name.ends_with(&first) {
@@ -322,16 +336,16 @@ fn packs_are_read_side_by_side_and_the_first_damaged_one_is_named() {
         None,
         &to,
         None,
-        &Silent,
+        &NoopMonitor,
     )
     .unwrap_err();
     assert!(error.to_string().contains(&first), "{error}");
 }
 
 #[test]
-fn a_fetch_that_somebody_stops_ends_and_leaves_nothing_behind() {
+fn canceled_download_leaves_nothing_behind() {
     struct Stopped;
-    impl Monitor for Stopped {
+    impl ProgressMonitor for Stopped {
         fn step(&self, _: &'static str, _: u64) {}
         fn advance(&self, _: u64) -> ControlFlow<()> {
             ControlFlow::Break(())
@@ -340,7 +354,7 @@ fn a_fetch_that_somebody_stops_ends_and_leaves_nothing_behind() {
     let node = Node::new();
     let store = directory(&node);
     node.copy(BACKUPS[0], &*store).unwrap();
-    let copy = &copies(&*store, &Whose::default()).unwrap()[0];
+    let copy = &list_backups(&*store, &OffsiteFilter::default()).unwrap()[0];
     let identities = Identities::read(&node.path("private")).unwrap();
     let to = TempDir::new().unwrap();
     let stopped = fetch(
@@ -357,27 +371,27 @@ fn a_fetch_that_somebody_stops_ends_and_leaves_nothing_behind() {
 }
 
 #[test]
-fn a_backup_whose_only_copy_is_lost_is_sent_once_more() {
+fn lost_offsite_backup_is_uploaded_again() {
     let node = Node::new();
     let store = directory(&node);
-    let class = |copied: Copied| copied.copy.manifest.split_once('/').unwrap().0.to_string();
+    let class = |copied: UploadOutcome| copied.copy.manifest.split_once('/').unwrap().0.to_string();
     let first = class(node.copy(BACKUPS[0], &*store).unwrap());
     std::fs::remove_file(&packs(&node, &*store)[0]).unwrap();
-    assert_eq!(shown(&*store), [Condition::Lost(Loss::Missing)]);
+    assert_eq!(shown(&*store), [Restorability::Lost(ObjectLoss::Missing)]);
     // Names have whole seconds.
     std::thread::sleep(std::time::Duration::from_millis(1100));
     let copied = node.copy(BACKUPS[0], &*store).unwrap();
     assert!(!copied.existed);
     assert_eq!(copied.health.lost, [], "the backup has a copy");
     assert_eq!(class(copied), first, "it stays as long as the lost one");
-    assert!(matches!(shown(&*store)[0], Condition::Whole { .. }));
+    assert!(matches!(shown(&*store)[0], Restorability::Whole { .. }));
     assert!(node.copy(BACKUPS[0], &*store).unwrap().existed);
 }
 
 #[test]
-fn a_node_that_cannot_read_learns_of_damage_from_the_person_who_finds_it() {
+fn write_only_node_learns_of_corruption_found_by_verify() {
     let node = Node::new();
-    let Some(server) = S3::start(node.dir.path()) else {
+    let Some(server) = TestS3Server::start(node.dir.path()) else {
         return;
     };
     let to = server.address.clone();
@@ -385,19 +399,19 @@ fn a_node_that_cannot_read_learns_of_damage_from_the_person_who_finds_it() {
         let body = request.body();
         let is_read = request.what.starts_with("GET") && !request.what.contains("list-type=2");
         match is_read {
-            true => answer(
+            true => http_response(
                 403,
                 "<Error><Code>AccessDenied</Code><Message>no</Message></Error>",
             ),
-            false => request.pass_on(&to, &body),
+            false => request.forward(&to, &body),
         }
     });
     let direct = open_with(
         "s3://backups/a",
-        &server.settings(),
+        &server.client_env(),
         StoreSettings::default(),
     );
-    let mut settings = server.settings();
+    let mut settings = server.client_env();
     settings.push(("AWS_ENDPOINT_URL", format!("http://{}", line.address)));
     let of_node = open_with("s3://backups/a", &settings, StoreSettings::default());
     node.copy(BACKUPS[0], &*of_node).unwrap();
@@ -412,9 +426,9 @@ fn a_node_that_cannot_read_learns_of_damage_from_the_person_who_finds_it() {
         copied.existed && copied.health.read_at.is_none(),
         "{copied:?}"
     );
-    let copy = &copies(&*direct, &Whose::default()).unwrap()[0];
+    let copy = &list_backups(&*direct, &OffsiteFilter::default()).unwrap()[0];
     let identities = Identities::read(&node.path("private")).unwrap();
-    let error = verify(&*direct, copy, Some(&identities), None, &Silent).unwrap_err();
+    let error = verify(&*direct, copy, Some(&identities), None, &NoopMonitor).unwrap_err();
     assert!(
         error
             .to_string()
@@ -422,14 +436,14 @@ fn a_node_that_cannot_read_learns_of_damage_from_the_person_who_finds_it() {
         "{error}"
     );
     node.copy(BACKUPS[1], &*of_node).unwrap();
-    let copy = &copies(&*direct, &Whose::default()).unwrap()[0];
-    verify(&*direct, copy, Some(&identities), None, &Silent).unwrap();
+    let copy = &list_backups(&*direct, &OffsiteFilter::default()).unwrap()[0];
+    verify(&*direct, copy, Some(&identities), None, &NoopMonitor).unwrap();
 }
 
 #[test]
 fn what_a_rule_has_moved_to_an_archive_is_sent_again() {
     let node = Node::new();
-    let Some(server) = S3::start(node.dir.path()) else {
+    let Some(server) = TestS3Server::start(node.dir.path()) else {
         return;
     };
     let to = server.address.clone();
@@ -441,9 +455,9 @@ fn what_a_rule_has_moved_to_an_archive_is_sent_again() {
         let is_read = request.what.starts_with("GET") && !is_list;
         if is_read && request.what.contains("/data/") && refuses.load(Ordering::Relaxed) {
             let error = "<Error><Code>InvalidObjectState</Code><Message>no</Message></Error>";
-            return answer(403, error);
+            return http_response(403, error);
         }
-        let answer = request.pass_on(&to, &body);
+        let answer = request.forward(&to, &body);
         if !is_list {
             return answer;
         }
@@ -452,9 +466,9 @@ fn what_a_rule_has_moved_to_an_archive_is_sent_again() {
         let (usual, archived) = (">STANDARD</StorageClass>", ">GLACIER</StorageClass>\n");
         list.replace(usual, archived).into()
     });
-    let mut settings = server.settings();
+    let mut settings = server.client_env();
     let locked = || StoreSettings {
-        lock: Lock::Governance,
+        lock: ObjectLockMode::Governance,
         ..StoreSettings::default()
     };
     let (now, direct) = (
@@ -465,48 +479,48 @@ fn what_a_rule_has_moved_to_an_archive_is_sent_again() {
     settings.push(("AWS_ENDPOINT_URL", format!("http://{}", line.address)));
     let store = open_with("s3://backups/a", &settings, locked());
     // An administrator can give this name to a storage class that is not an archive.
-    assert!(matches!(shown(&*store)[..], [Condition::Whole { .. }]));
+    assert!(matches!(shown(&*store)[..], [Restorability::Whole { .. }]));
     is_archive.store(true, Ordering::Relaxed);
-    assert_eq!(shown(&*store), [Condition::Lost(Loss::Archived)]);
+    assert_eq!(shown(&*store), [Restorability::Lost(ObjectLoss::Archived)]);
     let copied = node.copy_at(now, BACKUPS[1], &*store).unwrap();
-    assert_eq!(copied.health.lost[0].loss, Loss::Archived);
+    assert_eq!(copied.health.lost[0].loss, ObjectLoss::Archived);
     // Each replacement would also be archived, and locked for a year.
     assert!(copied.expires < first.expires);
     assert!(copied.sent_objects > 2, "not only what has changed");
 }
 
 #[test]
-fn a_wrong_note_on_the_last_manifest_of_a_lost_node_goes_when_somebody_has_read_it() {
+fn verify_clears_a_false_manifest_marker() {
     let node = Node::new();
     let store = directory(&node);
     let copied = node.copy(BACKUPS[0], &*store).unwrap();
     let note = format!("lifeboat1/{}.damaged", copied.copy.manifest);
     store.put(&note, "a proxy has answered".into()).unwrap();
-    assert_eq!(shown(&*store), [Condition::Lost(Loss::Damaged)]);
+    assert_eq!(shown(&*store), [Restorability::Lost(ObjectLoss::Damaged)]);
     let identities = Identities::read(&node.path("private")).unwrap();
-    let copy = &copies(&*store, &Whose::default()).unwrap()[0];
-    verify(&*store, copy, Some(&identities), None, &Silent).unwrap();
-    assert!(matches!(shown(&*store)[..], [Condition::Whole { .. }]));
+    let copy = &list_backups(&*store, &OffsiteFilter::default()).unwrap()[0];
+    verify(&*store, copy, Some(&identities), None, &NoopMonitor).unwrap();
+    assert!(matches!(shown(&*store)[..], [Restorability::Whole { .. }]));
 }
 
 #[test]
-fn a_cleanup_keeps_the_copy_before_the_last_one_of_a_lost_cluster_if_that_is_empty() {
+fn prune_keeps_the_previous_backup_if_the_last_manifest_is_empty() {
     let node = Node::new();
     let store = directory(&node);
     let now = Timestamp::now();
     let long_ago = now - SignedDuration::from_hours(500 * 24);
     let [_, last] = BACKUPS.map(|name| node.copy_at(long_ago, name, &*store).unwrap());
-    let mut key = Key::parse_short(&last.copy.manifest).unwrap();
+    let mut key = OffsiteKey::parse_relative(&last.copy.manifest).unwrap();
     // As after a `cp` that was interrupted.
     store.remove(&key.to_string()).unwrap();
     store.put(&key.to_string(), "".into()).unwrap();
     // The cluster was built again.
-    let (backup, revision) = (name_of(now), 1);
-    key.kind = Kind::Manifest { backup, revision };
+    let (backup, revision) = (format_backup_name(now), 1);
+    key.kind = OffsiteObjectKind::Manifest { backup, revision };
     key.expires = now + SignedDuration::from_hours(99);
     key.holder.lineage = LineageId(1);
     store.put(&key.to_string(), "x".into()).unwrap();
-    prune(&*store, &Whose::default(), false, false).unwrap();
-    let left = copies(&*store, &Whose::default()).unwrap();
+    prune(&*store, &OffsiteFilter::default(), false, false).unwrap();
+    let left = list_backups(&*store, &OffsiteFilter::default()).unwrap();
     assert!(left.iter().any(|copy| copy.backup == BACKUPS[0]));
 }

@@ -2,18 +2,18 @@
 //! with default addresses all have the same ID.
 
 use super::{BACKUPS, Node, open_with};
-use offsite::catalog::cluster_backups::of_clusters;
-use offsite::catalog::filter::Whose;
-use offsite::catalog::restorability::conditions;
-use offsite::download::backup::copies;
+use offsite::catalog::cluster_backups::group_by_cluster_backup;
+use offsite::catalog::filter::OffsiteFilter;
+use offsite::catalog::restorability::check_restorability;
+use offsite::download::backup::list_backups;
 use offsite::download::error::FetchError;
 use offsite::encryption::Identities;
-use offsite::select::latest::{Latest, latest};
+use offsite::select::latest::{LatestOffsiteBackup, resolve_latest};
 use offsite::store::StoreSettings;
-use policy::metadata::Record;
+use policy::metadata::BackupMetadata;
 
 #[test]
-fn nobody_gets_the_data_of_another_server_as_the_latest_copy() {
+fn latest_is_ambiguous_between_servers_with_the_same_id() {
     let (one, other) = (Node::new(), Node::new());
     std::fs::copy(one.path("public"), other.path("public")).unwrap();
     other.change(|record| record.node = "app-2".into());
@@ -24,18 +24,18 @@ fn nobody_gets_the_data_of_another_server_as_the_latest_copy() {
         one.copy(name, &*store).unwrap();
     }
     other.copy(BACKUPS[0], &*store).unwrap();
-    let mut all = copies(&*store, &Whose::default()).unwrap();
-    conditions(&*store, &mut all).unwrap();
-    assert_eq!(of_clusters(all.clone()).len(), 3);
+    let mut all = list_backups(&*store, &OffsiteFilter::default()).unwrap();
+    check_restorability(&*store, &mut all).unwrap();
+    assert_eq!(group_by_cluster_backup(all.clone()).len(), 3);
     let all: Vec<_> = all.iter().collect();
     let identities = Identities::read(&one.path("private")).unwrap();
-    let found = latest(&*store, &all, Some(&identities), None);
+    let found = resolve_latest(&*store, &all, Some(&identities), None);
     let error = found.err().expect("a question for the person");
     assert!(matches!(error, FetchError::Servers { .. }), "{error}");
 }
 
 #[test]
-fn the_first_copy_of_a_member_without_a_quorum_is_not_the_latest_one() {
+fn latest_skips_the_first_backup_of_a_member_without_quorum() {
     let (well, cut_off) = (Node::new(), Node::new());
     std::fs::copy(well.path("public"), cut_off.path("public")).unwrap();
     well.change(|record| record.snapshot.revision = 900);
@@ -63,25 +63,25 @@ fn a_compaction_that_removes_the_last_deletion_is_not_taken_for_a_loss() {
 
 impl Node {
     /// Uploads the backups to one destination and resolves `latest`.
-    fn latest_after(&self, backups: &[(&Node, &str)]) -> Latest {
+    fn latest_after(&self, backups: &[(&Node, &str)]) -> LatestOffsiteBackup {
         std::fs::create_dir_all(self.path("store")).unwrap();
         let url = format!("file://{}", self.path("store").display());
         let store = open_with(&url, &[], StoreSettings::default());
         for (node, name) in backups {
             node.copy(name, &*store).unwrap();
         }
-        let all = copies(&*store, &Whose::default()).unwrap();
+        let all = list_backups(&*store, &OffsiteFilter::default()).unwrap();
         let all: Vec<_> = all.iter().collect();
         let identities = Identities::read(&self.path("private")).unwrap();
-        latest(&*store, &all, Some(&identities), None)
+        resolve_latest(&*store, &all, Some(&identities), None)
             .unwrap()
             .unwrap()
     }
 
-    fn change(&self, change: impl Fn(&mut Record)) {
+    fn change(&self, change: impl Fn(&mut BackupMetadata)) {
         for name in BACKUPS {
             let path = self.path("backups").join(name).join("backup.json");
-            let mut record = Record::from_json(&std::fs::read(&path).unwrap()).unwrap();
+            let mut record = BackupMetadata::from_json(&std::fs::read(&path).unwrap()).unwrap();
             change(&mut record);
             std::fs::write(path, record.to_json().unwrap()).unwrap();
         }

@@ -15,25 +15,25 @@ mod rules;
 mod theft;
 mod weak;
 
-use disk::progress::Silent;
+use disk::progress::NoopMonitor;
 use jiff::Timestamp;
 use offsite::bucket::probe::probe;
-use offsite::catalog::filter::Whose;
-use offsite::download::backup::{copies, fetch};
-use offsite::encryption::{Identities, Recipients, new_key};
-use offsite::format::Keep;
-use offsite::signing::Signer;
+use offsite::catalog::filter::OffsiteFilter;
+use offsite::download::backup::{fetch, list_backups};
+use offsite::encryption::{Identities, Recipients, generate_key_pair};
+use offsite::format::OffsiteRetention;
+use offsite::signing::ManifestSigner;
 use offsite::store::{Store, StoreSettings, StoreUrl};
-use offsite::upload::backup::{Copied, Settings, copy};
-use offsite::upload_error::CopyError;
-use repository::directory::{Backup, Repository};
-use repository::transfer::chosen;
+use offsite::upload::backup::{UploadOutcome, UploadSettings, upload_backup};
+use offsite::upload_error::UploadError;
+use repository::directory::{Repository, StoredBackup};
+use repository::transfer::select_backup;
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use tempfile::TempDir;
 use test_support::http_server::HttpServer;
-use test_support::object_stores::{BUCKET, S3, pass_on_as_administrator};
+use test_support::object_stores::{BUCKET, TestS3Server, forward_as_administrator};
 use test_support::store_programs::is_used;
 
 /// Two small backups of one node.
@@ -42,7 +42,7 @@ const BACKUPS: [&str; 2] = ["2026-12-20_153320", "2026-12-20_153321"];
 /// A node with backups, and with keys.
 struct Node {
     dir: TempDir,
-    keep: Keep,
+    keep: OffsiteRetention,
 }
 
 impl Node {
@@ -56,11 +56,11 @@ impl Node {
             .arg(released)
             .arg(dir.path().join("backups"));
         assert!(copying.status().unwrap().success());
-        let (private, public) = new_key();
+        let (private, public) = generate_key_pair();
         std::fs::write(dir.path().join("private"), private).unwrap();
         std::fs::write(dir.path().join("public"), public).unwrap();
         std::fs::create_dir(dir.path().join("states")).unwrap();
-        let keep = Keep::default();
+        let keep = OffsiteRetention::default();
         Node { dir, keep }
     }
 
@@ -68,13 +68,13 @@ impl Node {
         self.dir.path().join(name)
     }
 
-    fn backup(&self, name: &str) -> Backup {
+    fn backup(&self, name: &str) -> StoredBackup {
         let repository = Repository::open(&self.path("backups")).unwrap();
-        chosen(&repository, Some(name)).unwrap()
+        select_backup(&repository, Some(name)).unwrap()
     }
 
     /// Creates a later backup with the same data as the first one.
-    fn same_again(&self, number: usize) -> Backup {
+    fn same_again(&self, number: usize) -> StoredBackup {
         let name = format!("2026-12-21_0000{number:02}");
         let first = self.backup(BACKUPS[0]);
         let dir = self.path("backups").join(&name);
@@ -89,35 +89,40 @@ impl Node {
         self.backup(&name)
     }
 
-    fn copy(&self, name: &str, store: &dyn Store) -> Result<Copied, CopyError> {
+    fn copy(&self, name: &str, store: &dyn Store) -> Result<UploadOutcome, UploadError> {
         self.copy_at(Timestamp::now(), name, store)
     }
 
-    fn copy_at(&self, now: Timestamp, name: &str, store: &dyn Store) -> Result<Copied, CopyError> {
+    fn copy_at(
+        &self,
+        now: Timestamp,
+        name: &str,
+        store: &dyn Store,
+    ) -> Result<UploadOutcome, UploadError> {
         self.copy_of(now, &self.backup(name), store)
     }
 
     fn copy_of(
         &self,
         now: Timestamp,
-        backup: &Backup,
+        backup: &StoredBackup,
         store: &dyn Store,
-    ) -> Result<Copied, CopyError> {
+    ) -> Result<UploadOutcome, UploadError> {
         let states = self.path("states");
-        let settings = Settings {
+        let settings = UploadSettings {
             recipients: Some(&Recipients::read(&self.path("public")).unwrap()),
             keep: self.keep,
-            signer: &Signer::of_node(&states).unwrap(),
+            signer: &ManifestSigner::load_or_create(&states).unwrap(),
             logbook: String::new(),
             only_if_lost: false,
         };
-        copy(backup, store, &states, &settings, now, &Silent)
+        upload_backup(backup, store, &states, &settings, now, &NoopMonitor)
     }
 
     /// Downloads and verifies every listed backup, and returns their number.
     fn assert_all_come_back(&self, store: &dyn Store, when: &str) -> usize {
         let identities = Identities::read(&self.path("private")).unwrap();
-        let listed = copies(store, &Whose::default()).unwrap();
+        let listed = list_backups(store, &OffsiteFilter::default()).unwrap();
         for copy in &listed {
             let to = TempDir::new().unwrap();
             let fetched = fetch(
@@ -127,7 +132,7 @@ impl Node {
                 None,
                 to.path(),
                 None,
-                &Silent,
+                &NoopMonitor,
             );
             let (_, report) = fetched.unwrap_or_else(|error| panic!("{when}: {error}"));
             assert!(report.ok, "{when}");
@@ -146,9 +151,9 @@ fn secret(settings: &[(&str, String)]) -> TempDir {
 }
 
 /// A store and its credentials directory, which it rereads.
-struct Opened(Box<dyn Store + Send>, TempDir);
+struct StoreWithCredentials(Box<dyn Store + Send>, TempDir);
 
-impl Deref for Opened {
+impl Deref for StoreWithCredentials {
     type Target = dyn Store + Send;
 
     fn deref(&self) -> &Self::Target {
@@ -156,29 +161,33 @@ impl Deref for Opened {
     }
 }
 
-fn open(settings: &[(&str, String)]) -> Opened {
+fn open(settings: &[(&str, String)]) -> StoreWithCredentials {
     // With characters that the protocol encodes.
     let place = format!("s3://{BUCKET}/köln/~etcd");
     open_with(&place, settings, StoreSettings::default())
 }
 
-fn open_with(place: &str, variables: &[(&str, String)], settings: StoreSettings) -> Opened {
+fn open_with(
+    place: &str,
+    variables: &[(&str, String)],
+    settings: StoreSettings,
+) -> StoreWithCredentials {
     let secret = secret(variables);
     let settings = StoreSettings {
         credentials: Some(secret.path().into()),
         ..settings
     };
     let place: StoreUrl = place.parse().unwrap();
-    Opened(place.open(&settings).unwrap(), secret)
+    StoreWithCredentials(place.open(&settings).unwrap(), secret)
 }
 
 #[test]
-fn a_store_is_probed_and_copies_come_back_from_it() {
+fn store_passes_the_probe_and_backups_round_trip() {
     let node = Node::new();
-    let Some(server) = S3::start(node.dir.path()) else {
+    let Some(server) = TestS3Server::start(node.dir.path()) else {
         return;
     };
-    let store = open(&server.settings());
+    let store = open(&server.client_env());
     for finding in probe(&*store).findings {
         // SeaweedFS accepts data that does not match its SHA-256.
         if is_used("seaweedfs") && finding.check == "verify checksums" {
@@ -203,7 +212,7 @@ fn a_store_is_probed_and_copies_come_back_from_it() {
 #[test]
 fn a_list_has_more_objects_than_the_store_sends_at_once() {
     let dir = TempDir::new().unwrap();
-    let Some(server) = S3::start(dir.path()) else {
+    let Some(server) = TestS3Server::start(dir.path()) else {
         return;
     };
     // https://docs.aws.amazon.com/AmazonS3/latest/API/API_ListObjectsV2.html: Amazon sends 1000.
@@ -214,9 +223,9 @@ fn a_list_has_more_objects_than_the_store_sends_at_once() {
             false => "",
         };
         let what = format!("{}{more}", request.what);
-        pass_on_as_administrator(&behind, request, &what)
+        forward_as_administrator(&behind, request, &what)
     });
-    let mut settings = server.settings();
+    let mut settings = server.client_env();
     settings.push(("AWS_ENDPOINT_URL", format!("http://{}", sends_ten.address)));
     let store = open(&settings);
     for number in 0..23 {
@@ -224,20 +233,20 @@ fn a_list_has_more_objects_than_the_store_sends_at_once() {
     }
     assert_eq!(store.list("many").unwrap().len(), 23);
     assert!(store.list("man").unwrap().is_empty());
-    let lists = sends_ten.asked();
+    let lists = sends_ten.requests();
     let lists = lists.iter().filter(|what| what.contains("list-type=2"));
     assert_eq!(lists.count(), 3 + 1);
     assert_eq!(store.list_from("many", "8a").unwrap().len(), 1);
-    assert_eq!(store.dirs("").unwrap(), ["many"]);
+    assert_eq!(store.list_dirs("").unwrap(), ["many"]);
 }
 
 #[test]
 fn a_wrong_password_a_missing_bucket_and_a_missing_object_are_named() {
     let dir = TempDir::new().unwrap();
-    let Some(server) = S3::start(dir.path()) else {
+    let Some(server) = TestS3Server::start(dir.path()) else {
         return;
     };
-    let mut settings = server.settings();
+    let mut settings = server.client_env();
     let store = open(&settings);
     let missing = store.get("nothing", 1).unwrap_err().to_string();
     assert!(missing.contains("object nothing not found"), "{missing}");

@@ -4,21 +4,21 @@
 use super::{open, open_with, secret};
 use offsite::download::foreign_snapshots;
 use offsite::store::{StoreSettings, StoreUrl};
-use test_support::http_server::{HttpServer, answer};
-use test_support::object_stores::{BUCKET, S3, addresses};
+use test_support::http_server::{HttpServer, http_response};
+use test_support::object_stores::{BUCKET, TestS3Server, addresses};
 use test_support::pki::{ExtendedKeyUsagePurpose, Pki, self_signed};
 
 #[test]
 fn a_proxy_leads_to_a_store_with_a_certificate_of_the_company() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(server) = S3::start(dir.path()) else {
+    let Some(server) = TestS3Server::start(dir.path()) else {
         return;
     };
     let pki = Pki::create(dir.path());
     let behind = server.address.clone();
-    let secure = HttpServer::start_secure(&pki, move |request| {
+    let secure = HttpServer::start_tls(&pki, move |request| {
         let body = request.body();
-        request.pass_on(&behind, &body)
+        request.forward(&behind, &body)
     });
     let proxy = HttpServer::start(|request| {
         // user:geheim
@@ -28,13 +28,13 @@ fn a_proxy_leads_to_a_store_with_a_certificate_of_the_company() {
             .map(String::as_str)
             != Some("Basic dXNlcjpnZWhlaW0=")
         {
-            return answer(407, "");
+            return http_response(407, "");
         }
         let to = request.what.strip_prefix("CONNECT ").unwrap().to_string();
         let _ = request.connect_to(&to);
         Vec::new()
     });
-    let mut settings = server.settings();
+    let mut settings = server.client_env();
     let authority = std::fs::read_to_string(&pki.ca).unwrap();
     settings.push(("AWS_ENDPOINT_URL", format!("https://{}", secure.address)));
     let unknown = open(&settings)
@@ -51,11 +51,11 @@ fn a_proxy_leads_to_a_store_with_a_certificate_of_the_company() {
     store.put("a", "b".into()).unwrap();
     assert_eq!(store.get("a", 1).unwrap(), "b");
     let to = format!("CONNECT {}", secure.address);
-    assert_eq!(proxy.asked(), [to.clone(), to]);
+    assert_eq!(proxy.requests(), [to.clone(), to]);
     // `NO_PROXY` bypasses the proxy.
     settings.push(("NO_PROXY", "127.0.0.0/8".into()));
     open(&settings).put("c", "d".into()).unwrap();
-    assert_eq!(proxy.asked().len(), 2);
+    assert_eq!(proxy.requests().len(), 2);
     settings.push(("NO_PROXY", String::new()));
     settings.push((
         "HTTPS_PROXY",
@@ -72,7 +72,7 @@ fn a_proxy_leads_to_a_store_with_a_certificate_of_the_company() {
 #[test]
 fn a_store_may_have_a_certificate_that_signed_itself() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(server) = S3::start(dir.path()) else {
+    let Some(server) = TestS3Server::start(dir.path()) else {
         return;
     };
     let pki = Pki::create(dir.path());
@@ -80,14 +80,14 @@ fn a_store_may_have_a_certificate_that_signed_itself() {
     std::fs::write(&pki.server_cert, &certificate).unwrap();
     std::fs::write(&pki.server_key, key).unwrap();
     let behind = server.address.clone();
-    let secure = HttpServer::start_secure(&pki, move |request| {
+    let secure = HttpServer::start_tls(&pki, move |request| {
         let body = request.body();
-        request.pass_on(&behind, &body)
+        request.forward(&behind, &body)
     });
-    let mut settings = server.settings();
+    let mut settings = server.client_env();
     settings.push(("AWS_ENDPOINT_URL", format!("https://{}", secure.address)));
     assert!(open(&settings).put("a", "b".into()).is_err());
-    let mut wrong = server.settings();
+    let mut wrong = server.client_env();
     wrong.push(("AWS_ENDPOINT_URL", format!("https://{}", server.address)));
     let error = open(&wrong).put("a", "b".into()).unwrap_err().to_string();
     assert!(error.contains("use an http:// URL"), "{error}");
@@ -98,15 +98,15 @@ fn a_store_may_have_a_certificate_that_signed_itself() {
 #[test]
 fn a_proxy_reads_requests_for_a_store_without_tls() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(server) = S3::start(dir.path()) else {
+    let Some(server) = TestS3Server::start(dir.path()) else {
         return;
     };
     let behind = server.address.clone();
     let proxy = HttpServer::start(move |request| {
         let body = request.body();
-        request.pass_on_as_proxy(&behind, &body)
+        request.forward_as_proxy(&behind, &body)
     });
-    let mut settings = server.settings();
+    let mut settings = server.client_env();
     settings.push(("HTTP_PROXY", proxy.address.clone()));
     let store = open_with(
         &format!("s3://{BUCKET}"),
@@ -115,12 +115,12 @@ fn a_proxy_reads_requests_for_a_store_without_tls() {
     );
     store.put("a", "b".into()).unwrap();
     let asked = format!("PUT http://{}/{BUCKET}/a", server.address);
-    assert_eq!(proxy.asked(), [asked]);
+    assert_eq!(proxy.requests(), [asked]);
 }
 
 #[test]
 fn a_bucket_in_another_region_is_named_with_the_setting_for_it() {
-    let others = HttpServer::start(|_| answer(404, ""));
+    let others = HttpServer::start(|_| http_response(404, ""));
     // The response has no `Location` header:
     // https://docs.aws.amazon.com/AmazonS3/latest/userguide/UsingBucket.html
     for status in [301, 400] {
@@ -142,21 +142,21 @@ fn a_bucket_in_another_region_is_named_with_the_setting_for_it() {
 }
 
 #[test]
-fn credentials_that_see_only_the_prefix_of_the_copies_are_enough() {
+fn credentials_limited_to_the_prefix_suffice() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(server) = S3::start(dir.path()) else {
+    let Some(server) = TestS3Server::start(dir.path()) else {
         return;
     };
     let behind = server.address.clone();
     // Emulates a policy that only allows `etcd/*`.
     let line = HttpServer::start(move |request| {
         if !request.what.contains("etcd/") && !request.what.contains("prefix=etcd%2F") {
-            return answer(403, "");
+            return http_response(403, "");
         }
         let body = request.body();
-        request.pass_on(&behind, &body)
+        request.forward(&behind, &body)
     });
-    let mut settings = server.settings();
+    let mut settings = server.client_env();
     settings.push(("AWS_ENDPOINT_URL", format!("http://{}", line.address)));
     let place: StoreUrl = format!("s3://{BUCKET}/etcd").parse().unwrap();
     let secret = secret(&settings);
@@ -164,11 +164,11 @@ fn credentials_that_see_only_the_prefix_of_the_copies_are_enough() {
         credentials: Some(secret.path().into()),
         ..StoreSettings::default()
     };
-    let silent = &disk::progress::Silent;
+    let silent = &disk::progress::NoopMonitor;
     let found = foreign_snapshots::fetch(&place, &settings, dir.path(), silent).unwrap();
     assert!(found.is_none(), "it is not a snapshot of another tool");
     let store = place.open(&settings).unwrap();
     store.put("lifeboat1/a", "b".into()).unwrap();
     assert_eq!(store.list("lifeboat1").unwrap().len(), 1);
-    assert!(line.asked()[0].starts_with("HEAD /backups/etcd"));
+    assert!(line.requests()[0].starts_with("HEAD /backups/etcd"));
 }

@@ -1,15 +1,15 @@
 //! Tests that bucket lifecycle rules that would delete backups too early are reported.
 
-use super::{BACKUPS, Node, Opened, open_with};
+use super::{BACKUPS, Node, StoreWithCredentials, open_with};
 use jiff::fmt::rfc2822::DateTimePrinter;
 use jiff::{SignedDuration, Timestamp};
 use offsite::bucket::probe::probe;
-use offsite::format::{Class, Key, ROOT};
-use offsite::lifecycle::days;
+use offsite::format::{OffsiteKey, ROOT, RetentionClass};
+use offsite::lifecycle::expiration_days;
 use offsite::store::{StoreSettings, StoreUrl};
 use std::sync::{Arc, Mutex};
 use test_support::http_server::HttpServer;
-use test_support::object_stores::{BUCKET, PLAIN_BUCKET, S3};
+use test_support::object_stores::{BUCKET, PLAIN_BUCKET, TestS3Server};
 
 const DAY: SignedDuration = SignedDuration::from_hours(24);
 
@@ -24,25 +24,25 @@ const PRINTED: Rules = |name| match name.contains("/m/") {
 
 /// A bucket that reports its lifecycle rules as Amazon S3 and MinIO do:
 /// <https://docs.aws.amazon.com/AmazonS3/latest/API/API_PutObject.html>
-struct WithRules {
+struct LifecycleBucket {
     node: Node,
     rules: Arc<Mutex<Rules>>,
-    store: Opened,
+    store: StoreWithCredentials,
     copies: usize,
     /// The time of every upload, so that no month boundary falls between two of them.
     now: Timestamp,
-    _servers: (S3, HttpServer),
+    _servers: (TestS3Server, HttpServer),
 }
 
-impl WithRules {
+impl LifecycleBucket {
     fn start(bucket: &str, rules: Rules) -> Option<Self> {
         let node = Node::new();
-        let server = S3::start(node.dir.path())?;
+        let server = TestS3Server::start(node.dir.path())?;
         let rules = Arc::new(Mutex::new(rules));
         let (to, shared) = (server.address.clone(), rules.clone());
         let line = HttpServer::start(move |request| {
             let body = request.body();
-            let mut answer = request.pass_on(&to, &body);
+            let mut answer = request.forward(&to, &body);
             let (id, days) = shared.lock().unwrap()(&request.what);
             let at = Timestamp::now() + DAY * days + DAY / 2;
             let at = DateTimePrinter::new().timestamp_to_rfc9110_string(&at);
@@ -56,9 +56,9 @@ impl WithRules {
             }
             answer
         });
-        let mut settings = server.settings();
+        let mut settings = server.client_env();
         settings.push(("AWS_ENDPOINT_URL", format!("http://{}", line.address)));
-        Some(WithRules {
+        Some(LifecycleBucket {
             store: open_with(
                 &format!("s3://{bucket}"),
                 &settings,
@@ -84,8 +84,8 @@ impl WithRules {
 }
 
 #[test]
-fn a_rule_that_removes_copies_before_their_time_is_named_until_the_printed_ones_replace_it() {
-    let Some(mut bucket) = WithRules::start(PLAIN_BUCKET, OF_BUCKET) else {
+fn short_lifecycle_rule_is_reported_until_replaced() {
+    let Some(mut bucket) = LifecycleBucket::start(PLAIN_BUCKET, OF_BUCKET) else {
         return;
     };
     let findings = probe(&*bucket.store).findings;
@@ -100,8 +100,8 @@ fn a_rule_that_removes_copies_before_their_time_is_named_until_the_printed_ones_
 }
 
 #[test]
-fn a_rule_is_no_problem_any_more_once_copies_stay_for_a_shorter_time() {
-    let Some(mut bucket) = WithRules::start(PLAIN_BUCKET, OF_BUCKET) else {
+fn shorter_retention_clears_the_lifecycle_warning() {
+    let Some(mut bucket) = LifecycleBucket::start(PLAIN_BUCKET, OF_BUCKET) else {
         return;
     };
     assert!(bucket.problem().contains("after 30 days"));
@@ -110,8 +110,8 @@ fn a_rule_is_no_problem_any_more_once_copies_stay_for_a_shorter_time() {
 }
 
 #[test]
-fn printed_rules_that_are_too_short_for_a_longer_keep_are_named_also_after_the_next_copy() {
-    let Some(mut bucket) = WithRules::start(PLAIN_BUCKET, PRINTED) else {
+fn longer_retention_keeps_warning_about_outdated_rules() {
+    let Some(mut bucket) = LifecycleBucket::start(PLAIN_BUCKET, PRINTED) else {
         return;
     };
     bucket.node.keep = "h=48,m=24".parse().unwrap();
@@ -123,7 +123,7 @@ fn printed_rules_that_are_too_short_for_a_longer_keep_are_named_also_after_the_n
 
 #[test]
 fn probe_does_not_warn_of_a_rule_that_is_long_enough() {
-    let Some(bucket) = WithRules::start(PLAIN_BUCKET, |_| ("old", 500)) else {
+    let Some(bucket) = LifecycleBucket::start(PLAIN_BUCKET, |_| ("old", 500)) else {
         return;
     };
     let findings = probe(&*bucket.store).findings;
@@ -133,14 +133,14 @@ fn probe_does_not_warn_of_a_rule_that_is_long_enough() {
 
 #[test]
 fn the_rule_for_older_versions_that_ceph_names_is_no_danger() {
-    let Some(mut bucket) = WithRules::start(BUCKET, |_| ("etcd-copies-backups-m", 32)) else {
+    let Some(mut bucket) = LifecycleBucket::start(BUCKET, |_| ("etcd-copies-backups-m", 32)) else {
         return;
     };
     assert_eq!(bucket.problem(), "");
 }
 
 #[test]
-fn after_a_shorter_keep_a_new_copy_needs_nothing_that_the_new_rules_remove() {
+fn upload_after_shorter_retention_avoids_expiring_packs() {
     let mut node = Node::new();
     std::fs::create_dir(node.path("store")).unwrap();
     let place = format!("file://{}", node.path("store").display());
@@ -153,13 +153,14 @@ fn after_a_shorter_keep_a_new_copy_needs_nothing_that_the_new_rules_remove() {
     node.keep = "m=12".parse().unwrap();
     let second = node.same_again(0);
     let copied = node.copy_of(start + DAY * 200, &second, &*store).unwrap();
-    let removed_at = start + DAY * i32::try_from(days(node.keep, Class::Month).unwrap()).unwrap();
+    let removed_at = start
+        + DAY * i32::try_from(expiration_days(node.keep, RetentionClass::Month).unwrap()).unwrap();
     assert!(removed_at < copied.expires);
     for pack in first_packs {
         store.remove(&pack.name).unwrap();
     }
     let mut old = store.list(&format!("{ROOT}/m/manifest")).unwrap();
-    old.retain(|found| found.name.parse::<Key>().is_ok() && found.name.contains(BACKUPS[0]));
+    old.retain(|found| found.name.parse::<OffsiteKey>().is_ok() && found.name.contains(BACKUPS[0]));
     store.remove(&old[0].name).unwrap();
     assert_eq!(node.assert_all_come_back(&*store, "shorter"), 1);
 }

@@ -1,10 +1,10 @@
 //! Tests that the probe finds what a node's stolen credentials could do to off-site backups, and
 //! that the printed commands prevent it.
 
-use super::{BACKUPS, Node, Opened, open_with};
+use super::{BACKUPS, Node, StoreWithCredentials, open_with};
 use jiff::Timestamp;
-use offsite::bucket::credential_audit::{Harm, Theft, Tried};
-use offsite::bucket::probe::{Probed, probe};
+use offsite::bucket::credential_audit::{CredentialAudit, PermissionOutcome, WorstCaseDamage};
+use offsite::bucket::probe::{ProbeReport, probe};
 use offsite::bucket::protection::protection;
 use offsite::store::{StoreSettings, StoreUrl};
 use serde_json::Value;
@@ -13,13 +13,15 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 use std::sync::{Arc, Mutex};
 use tempfile::TempDir;
-use test_support::http_server::{HttpServer, Request, answer};
-use test_support::object_stores::{BUCKET, PLAIN_BUCKET, S3, USER, pass_on_as_administrator};
+use test_support::http_server::{HttpServer, ReceivedRequest, http_response};
+use test_support::object_stores::{
+    BUCKET, PLAIN_BUCKET, TestS3Server, USER, forward_as_administrator,
+};
 use test_support::store_programs::is_used;
 
-fn probe_in(place: &str, settings: &[(&str, String)]) -> (Opened, Theft) {
+fn probe_in(place: &str, settings: &[(&str, String)]) -> (StoreWithCredentials, CredentialAudit) {
     let store = open_with(place, settings, StoreSettings::default());
-    let Probed { findings, theft } = probe(&*store);
+    let ProbeReport { findings, theft } = probe(&*store);
     for finding in findings {
         assert!(finding.is_usable, "{}: {}", finding.check, finding.result);
     }
@@ -27,9 +29,18 @@ fn probe_in(place: &str, settings: &[(&str, String)]) -> (Opened, Theft) {
 }
 
 /// Runs the printed commands against stub programs, and returns each one's flags and values.
-fn run_as_printed(place: &str, store: &Opened, theft: &Theft) -> Vec<BTreeMap<String, String>> {
+fn run_as_printed(
+    place: &str,
+    store: &StoreWithCredentials,
+    theft: &CredentialAudit,
+) -> Vec<BTreeMap<String, String>> {
     let place: StoreUrl = place.parse().unwrap();
-    let steps = protection(&place, store.software().as_deref(), theft, Timestamp::now());
+    let steps = protection(
+        &place,
+        store.server_software().as_deref(),
+        theft,
+        Timestamp::now(),
+    );
     let programs = TempDir::new().unwrap();
     for name in ["aws", "mc", "az", "gcloud"] {
         let program = programs.path().join(name);
@@ -55,59 +66,59 @@ fn run_as_printed(place: &str, store: &Opened, theft: &Theft) -> Vec<BTreeMap<St
 }
 
 #[test]
-fn one_stolen_key_destroys_copies_in_a_bucket_without_versions_and_probe_leaves_nothing() {
+fn stolen_key_can_destroy_backups_in_an_unversioned_bucket() {
     let dir = TempDir::new().unwrap();
-    let Some(server) = S3::start(dir.path()) else {
+    let Some(server) = TestS3Server::start(dir.path()) else {
         return;
     };
-    let (_, theft) = probe_in(&format!("s3://{PLAIN_BUCKET}/etcd"), &server.settings());
-    let expected = Theft {
-        overwrites: Tried::Possible,
-        removes: Tried::Possible,
+    let (_, theft) = probe_in(&format!("s3://{PLAIN_BUCKET}/etcd"), &server.client_env());
+    let expected = CredentialAudit {
+        overwrites: PermissionOutcome::Possible,
+        removes: PermissionOutcome::Possible,
         removes_versions: None,
         ends_locks: None,
     };
     assert_eq!(theft, expected);
-    assert_eq!(theft.harm(), Harm::Destroyed);
+    assert_eq!(theft.worst_case(), WorstCaseDamage::Destroyed);
     assert_eq!(server.versions(PLAIN_BUCKET), []);
 }
 
 #[test]
-fn versions_do_not_help_against_who_can_remove_them_and_probe_leaves_none() {
+fn versioning_does_not_help_if_versions_can_be_deleted() {
     let dir = TempDir::new().unwrap();
-    let Some(server) = S3::start(dir.path()) else {
+    let Some(server) = TestS3Server::start(dir.path()) else {
         return;
     };
-    let (_, theft) = probe_in(&format!("s3://{BUCKET}"), &server.settings());
-    let expected = Theft {
-        overwrites: Tried::Possible,
-        removes: Tried::Possible,
-        removes_versions: Some(Tried::Possible),
-        ends_locks: Some(Tried::Possible),
+    let (_, theft) = probe_in(&format!("s3://{BUCKET}"), &server.client_env());
+    let expected = CredentialAudit {
+        overwrites: PermissionOutcome::Possible,
+        removes: PermissionOutcome::Possible,
+        removes_versions: Some(PermissionOutcome::Possible),
+        ends_locks: Some(PermissionOutcome::Possible),
     };
     assert_eq!(theft, expected);
-    assert_eq!(theft.harm(), Harm::Destroyed);
+    assert_eq!(theft.worst_case(), WorstCaseDamage::Destroyed);
     assert_eq!(server.versions(BUCKET), []);
 }
 
 #[test]
-fn with_the_rights_that_are_printed_a_node_makes_copies_and_nobody_can_destroy_them() {
+fn printed_permissions_allow_uploads_but_not_destruction() {
     // SeaweedFS rejects policies for a prefix that needs URL decoding.
     if is_used("seaweedfs") {
         return;
     }
     let node = Node::new();
-    let Some(server) = S3::start(node.dir.path()) else {
+    let Some(server) = TestS3Server::start(node.dir.path()) else {
         return;
     };
     // The prefix has characters that need URL encoding, and one that needs shell quoting.
     let place = format!("s3://{BUCKET}/köln's/~etcd");
-    let (store, theft) = probe_in(&place, &server.settings());
+    let (store, theft) = probe_in(&place, &server.client_env());
     if is_used("minio") {
         let place = place.parse().unwrap();
         let steps = protection(
             &place,
-            store.software().as_deref(),
+            store.server_software().as_deref(),
             &theft,
             Timestamp::now(),
         );
@@ -117,20 +128,20 @@ fn with_the_rights_that_are_printed_a_node_makes_copies_and_nobody_can_destroy_t
         let printed = run_as_printed(&place, &store, &theft);
         assert_eq!(printed[0]["--bucket"], BUCKET);
         let policy = printed[0]["--policy"].replace("\"USER\"", &format!("{:?}", USER.0));
-        server.administer(&format!("PUT /{BUCKET}?policy"), &[], &policy);
+        server.admin_request(&format!("PUT /{BUCKET}?policy"), &[], &policy);
     }
 
-    let (store, theft) = probe_in(&place, &server.settings_of(USER));
-    assert_eq!(theft.harm(), Harm::Hidden, "{theft:?}");
-    assert_eq!(theft.removes_versions, Some(Tried::Refused));
+    let (store, theft) = probe_in(&place, &server.client_env_for(USER));
+    assert_eq!(theft.worst_case(), WorstCaseDamage::Hidden, "{theft:?}");
+    assert_eq!(theft.removes_versions, Some(PermissionOutcome::Refused));
     assert!(!node.copy(BACKUPS[0], &*store).unwrap().existed);
     assert!(!node.copy(BACKUPS[1], &*store).unwrap().existed);
-    let (administrator, _) = probe_in(&place, &server.settings());
+    let (administrator, _) = probe_in(&place, &server.client_env());
     assert_eq!(node.assert_all_come_back(&*administrator, "both"), 2);
 }
 
 /// Returns the IAM action and resource of a request.
-fn action_of(request: &Request) -> (&'static str, String) {
+fn action_of(request: &ReceivedRequest) -> (&'static str, String) {
     let (method, url) = request.what.split_once(' ').unwrap();
     let (path, query) = url.split_once('?').unwrap_or((url, ""));
     let path = path.trim_matches('/');
@@ -146,7 +157,7 @@ fn action_of(request: &Request) -> (&'static str, String) {
 
 /// Returns whether a policy statement applies to a request:
 /// <https://docs.aws.amazon.com/IAM/latest/UserGuide/reference_policies_evaluation-logic.html>
-fn is_about(statement: &Value, request: &Request) -> bool {
+fn is_about(statement: &Value, request: &ReceivedRequest) -> bool {
     let (action, resource) = action_of(request);
     let texts = |name: &str| match &statement[name] {
         Value::Array(texts) => texts.clone(),
@@ -164,9 +175,9 @@ fn is_about(statement: &Value, request: &Request) -> bool {
 }
 
 #[test]
-fn on_amazon_the_printed_policies_let_nobody_overwrite_or_remove_a_copy() {
+fn printed_aws_policies_prevent_overwrites_and_deletes() {
     let node = Node::new();
-    let Some(server) = S3::start(node.dir.path()) else {
+    let Some(server) = TestS3Server::start(node.dir.path()) else {
         return;
     };
     let policies = Arc::new(Mutex::new(Vec::<Value>::new()));
@@ -180,11 +191,11 @@ fn on_amazon_the_printed_policies_let_nobody_overwrite_or_remove_a_copy() {
         let has = |effect: &str| about.iter().any(|one| one["Effect"] == effect);
         let what = request.what.clone();
         let said = match has("Deny") || !(known.is_empty() || has("Allow")) {
-            true => answer(
+            true => http_response(
                 403,
                 "<Error><Code>AccessDenied</Code><Message>no</Message></Error>",
             ),
-            false => pass_on_as_administrator(&behind, request, &what),
+            false => forward_as_administrator(&behind, request, &what),
         };
         let said = String::from_utf8_lossy(&said).into_owned();
         let lines = said
@@ -196,11 +207,11 @@ fn on_amazon_the_printed_policies_let_nobody_overwrite_or_remove_a_copy() {
             .replacen("\r\n", "\r\nServer: AmazonS3\r\n", 1);
         said.into_bytes()
     });
-    let mut settings = server.settings();
+    let mut settings = server.client_env();
     settings.push(("AWS_ENDPOINT_URL", format!("http://{}", amazon.address)));
     let place = format!("s3://{PLAIN_BUCKET}/etcd");
     let (store, theft) = probe_in(&place, &settings);
-    assert_eq!(theft.harm(), Harm::Destroyed);
+    assert_eq!(theft.worst_case(), WorstCaseDamage::Destroyed);
 
     let printed = run_as_printed(&place, &store, &theft);
     let written = |flag: &str| {
@@ -209,7 +220,7 @@ fn on_amazon_the_printed_policies_let_nobody_overwrite_or_remove_a_copy() {
     };
     *policies.lock().unwrap() = vec![written("--policy"), written("--policy-document")];
     let (store, theft) = probe_in(&place, &settings);
-    assert_eq!(theft.harm(), Harm::None, "{theft:?}");
+    assert_eq!(theft.worst_case(), WorstCaseDamage::None, "{theft:?}");
     node.copy(BACKUPS[0], &*store).unwrap();
 
     // The bucket policy prevents overwrites even without the user's policy.
@@ -218,5 +229,5 @@ fn on_amazon_the_printed_policies_let_nobody_overwrite_or_remove_a_copy() {
     let anything = serde_json::json!({"Statement": [anything]});
     policies.lock().unwrap().push(anything);
     let (_, theft) = probe_in(&place, &settings);
-    assert_eq!(theft.overwrites, Tried::Refused);
+    assert_eq!(theft.overwrites, PermissionOutcome::Refused);
 }

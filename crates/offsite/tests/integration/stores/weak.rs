@@ -1,19 +1,19 @@
 //! Tests that uploads, listing and pruning cope with stores that lack features or refuse requests.
 
-use super::broken::Broken;
+use super::broken::FailingStoreWrapper;
 use super::open;
-use offsite::catalog::filter::Whose;
-use offsite::format::{Class, Holder, Key, Kind, LineageId};
+use offsite::catalog::filter::OffsiteFilter;
+use offsite::format::{Lineage, LineageId, OffsiteKey, OffsiteObjectKind, RetentionClass};
 use offsite::prune::prune;
-use offsite::store::{Put, Store, StoreSettings, StoreUrl};
+use offsite::store::{PutOutcome, Store, StoreSettings, StoreUrl};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use test_support::http_server::{HttpServer, answer};
-use test_support::object_stores::{S3, addresses};
+use test_support::http_server::{HttpServer, http_response};
+use test_support::object_stores::{TestS3Server, addresses};
 
 #[test]
-fn a_store_that_cannot_refuse_to_overwrite_gets_copies_and_keeps_what_it_has() {
+fn store_without_conditional_writes_keeps_existing_objects() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(server) = S3::start(dir.path()) else {
+    let Some(server) = TestS3Server::start(dir.path()) else {
         return;
     };
     let to = server.address.clone();
@@ -21,51 +21,51 @@ fn a_store_that_cannot_refuse_to_overwrite_gets_copies_and_keeps_what_it_has() {
         let body = request.body();
         // https://www.backblaze.com/docs/cloud-storage-s3-compatible-api
         match request.headers.contains_key("if-none-match") {
-            true => answer(
+            true => http_response(
                 501,
                 "<Error><Code>NotImplemented</Code><Message>no</Message></Error>",
             ),
-            false => request.pass_on(&to, &body),
+            false => request.forward(&to, &body),
         }
     });
-    let mut settings = server.settings();
+    let mut settings = server.client_env();
     settings.push(("AWS_ENDPOINT_URL", format!("http://{}", line.address)));
     let store = open(&settings);
-    assert_eq!(store.put("a/b", "1".into()).unwrap(), Put::Created);
-    assert_eq!(store.put("a/b", "2".into()).unwrap(), Put::Exists);
+    assert_eq!(store.put("a/b", "1".into()).unwrap(), PutOutcome::Created);
+    assert_eq!(store.put("a/b", "2".into()).unwrap(), PutOutcome::Exists);
     assert_eq!(store.get("a/b", 1).unwrap(), "1");
-    assert!(!store.refuses_to_overwrite());
+    assert!(!store.supports_conditional_put());
 }
 
 #[test]
 fn a_store_that_still_works_on_a_lost_request_is_asked_again() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(server) = S3::start(dir.path()) else {
+    let Some(server) = TestS3Server::start(dir.path()) else {
         return;
     };
     let (to, writes) = (server.address.clone(), AtomicUsize::new(0));
     let line = HttpServer::start(move |request| {
         let body = request.body();
         if !request.what.starts_with("PUT") {
-            return request.pass_on(&to, &body);
+            return request.forward(&to, &body);
         }
         let busy = "<Error><Code>ConditionalRequestConflict</Code><Message>no</Message></Error>";
         match writes.fetch_add(1, Ordering::Relaxed) {
             // The request never reaches the store.
             0 => Vec::new(),
-            1 => answer(409, busy),
-            _ => request.pass_on(&to, &body),
+            1 => http_response(409, busy),
+            _ => request.forward(&to, &body),
         }
     });
-    let mut settings = server.settings();
+    let mut settings = server.client_env();
     settings.push(("AWS_ENDPOINT_URL", format!("http://{}", line.address)));
     let store = open(&settings);
-    assert_eq!(store.put("a/b", "1".into()).unwrap(), Put::Created);
+    assert_eq!(store.put("a/b", "1".into()).unwrap(), PutOutcome::Created);
     assert_eq!(store.get("a/b", 1).unwrap(), "1");
 }
 
 #[test]
-fn an_object_with_a_strange_name_hides_no_copy() {
+fn listing_skips_objects_with_invalid_names() {
     let entry = |name: &str| {
         format!(
             "<Contents><Key>k%C3%B6ln/%7Eetcd/a/{name}</Key><LastModified>2026-12-20T15:33:20.000Z</LastModified><Size>7</Size></Contents>"
@@ -73,7 +73,7 @@ fn an_object_with_a_strange_name_hides_no_copy() {
     };
     let all = [entry("b"), entry("/b"), entry("../b"), entry("c")].concat();
     let list = format!("<ListBucketResult>{all}</ListBucketResult>");
-    let server = HttpServer::start(move |_| answer(200, &list));
+    let server = HttpServer::start(move |_| http_response(200, &list));
     let mut settings = addresses(&server.address, &server.address);
     settings.push(("AWS_ACCESS_KEY_ID", "a".into()));
     settings.push(("AWS_SECRET_ACCESS_KEY", "b".into()));
@@ -83,15 +83,15 @@ fn an_object_with_a_strange_name_hides_no_copy() {
 }
 
 #[test]
-fn a_cleanup_goes_on_after_a_refusal_and_keeps_what_the_protected_copy_needs() {
+fn prune_continues_after_a_refusal_and_keeps_needed_packs() {
     let dir = tempfile::tempdir().unwrap();
     let url = format!("file://{}", dir.path().display());
     let url: StoreUrl = url.parse().unwrap();
     let store = url.open(&StoreSettings::default()).unwrap();
-    let put = |node: &str, expires: &str, kind: Kind| {
-        let key = Key {
-            class: Class::Hour,
-            holder: Holder::of(1, node, LineageId(1)),
+    let put = |node: &str, expires: &str, kind: OffsiteObjectKind| {
+        let key = OffsiteKey {
+            class: RetentionClass::Hour,
+            holder: Lineage::new(1, node, LineageId(1)),
             expires: expires.parse().unwrap(),
             kind,
             encrypted: true,
@@ -99,7 +99,7 @@ fn a_cleanup_goes_on_after_a_refusal_and_keeps_what_the_protected_copy_needs() {
         store.put(&key.to_string(), "x".into()).unwrap();
         key.to_string()
     };
-    let manifest = |day: &str| Kind::Manifest {
+    let manifest = |day: &str| OffsiteObjectKind::Manifest {
         backup: format!("{day}_000000"),
         revision: 1,
     };
@@ -110,14 +110,22 @@ fn a_cleanup_goes_on_after_a_refusal_and_keeps_what_the_protected_copy_needs() {
         put(node, "2999-01-01T00:00:00Z", manifest(&today));
         protected.push(put(node, "2020-01-02T00:00:00Z", manifest("2020-01-01")));
         put(node, "2020-01-01T00:00:00Z", manifest("2019-12-31"));
-        put(node, "2020-01-01T00:00:00Z", Kind::Pack { id: 1 });
-        put(node, "2020-01-03T00:00:00Z", Kind::Pack { id: 2 });
+        put(
+            node,
+            "2020-01-01T00:00:00Z",
+            OffsiteObjectKind::Pack { id: 1 },
+        );
+        put(
+            node,
+            "2020-01-03T00:00:00Z",
+            OffsiteObjectKind::Pack { id: 2 },
+        );
     }
     let protected = protected.remove(0);
-    let store = Broken::new(store, move |what, name| {
+    let store = FailingStoreWrapper::new(store, move |what, name| {
         what == "delete" && name == protected
     });
-    let pruned = prune(&store, &Whose::default(), false, false).unwrap();
+    let pruned = prune(&store, &OffsiteFilter::default(), false, false).unwrap();
     assert_eq!((pruned.removed, pruned.kept, pruned.refused), (6, 4, 1));
     assert!(pruned.refusals[0].to_string().contains("a policy"));
     let left = store.list("lifeboat1").unwrap().into_iter();
@@ -128,15 +136,15 @@ fn a_cleanup_goes_on_after_a_refusal_and_keeps_what_the_protected_copy_needs() {
 }
 
 #[test]
-fn a_cluster_whose_copies_are_all_protected_does_not_keep_those_of_others() {
+fn protected_cluster_does_not_block_pruning_of_others() {
     let dir = tempfile::tempdir().unwrap();
     let url = format!("file://{}", dir.path().display());
     let url: StoreUrl = url.parse().unwrap();
     let store = url.open(&StoreSettings::default()).unwrap();
-    let put = |cluster: u64, expires: &str, kind: Kind| {
-        let key = Key {
-            class: Class::Hour,
-            holder: Holder::of(cluster, "a", LineageId(1)),
+    let put = |cluster: u64, expires: &str, kind: OffsiteObjectKind| {
+        let key = OffsiteKey {
+            class: RetentionClass::Hour,
+            holder: Lineage::new(cluster, "a", LineageId(1)),
             expires: expires.parse().unwrap(),
             kind,
             encrypted: true,
@@ -146,19 +154,23 @@ fn a_cluster_whose_copies_are_all_protected_does_not_keep_those_of_others() {
     let today = jiff::Timestamp::now().strftime("%Y-%m-%d").to_string();
     for (cluster, packs) in [(1, 110), (2, 1)] {
         let backup = format!("{today}_000000");
-        let newest = Kind::Manifest {
+        let newest = OffsiteObjectKind::Manifest {
             backup,
             revision: 1,
         };
         put(cluster, "2999-01-01T00:00:00Z", newest);
         for id in 0..packs {
-            put(cluster, "2020-01-01T00:00:00Z", Kind::Pack { id });
+            put(
+                cluster,
+                "2020-01-01T00:00:00Z",
+                OffsiteObjectKind::Pack { id },
+            );
         }
     }
     let first = format!("/{:016x}/", 1);
-    let store = Broken::new(store, move |what, name| {
+    let store = FailingStoreWrapper::new(store, move |what, name| {
         what == "delete" && name.contains(&first)
     });
-    let pruned = prune(&store, &Whose::default(), false, false).unwrap();
+    let pruned = prune(&store, &OffsiteFilter::default(), false, false).unwrap();
     assert_eq!((pruned.removed, pruned.refused), (1, 100));
 }

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_running_job_always_has_an_owner_that_exists_and_one_controller() {
+fn job_always_has_an_owner_and_one_controller() {
     let owner = |uid: &str, controller| OwnerReference {
         uid: uid.into(),
         controller,
@@ -12,14 +12,14 @@ fn a_running_job_always_has_an_owner_that_exists_and_one_controller() {
     let (old, copy) = ("old".to_string(), owner("new", None));
     let copies = HashMap::from([(&old, &copy)]);
     let before = [owner("old", Some(true)), owner("a node", None)];
-    let both = owners(&before, &copies, false);
+    let both = migrated_owners(&before, &copies, false);
     assert_eq!(
         both,
         [before[0].clone(), before[1].clone(), owner("new", None)]
     );
-    assert_eq!(owners(&both, &copies, false), both);
+    assert_eq!(migrated_owners(&both, &copies, false), both);
     let after = [owner("a node", None), owner("new", Some(true))];
-    assert_eq!(owners(&both, &copies, true), after);
-    assert_eq!(owners(&before, &copies, true), after);
-    assert_eq!(owners(&after, &copies, true), after);
+    assert_eq!(migrated_owners(&both, &copies, true), after);
+    assert_eq!(migrated_owners(&before, &copies, true), after);
+    assert_eq!(migrated_owners(&after, &copies, true), after);
 }

@@ -3,56 +3,57 @@
 //! Only the hash of each token is stored. The TTLs match those of controller-runtime
 //! (`pkg/metrics/filters/filters.go`).
 
-use cluster_client::metrics_access::Access;
+use cluster_client::metrics_access::MetricsAccess;
 use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
 use std::time::{Duration, Instant};
 
-const ALLOWED_FOR: Duration = Duration::from_secs(60);
-const REFUSED_FOR: Duration = Duration::from_secs(30);
+const ALLOW_TTL: Duration = Duration::from_secs(60);
+const DENY_TTL: Duration = Duration::from_secs(30);
 /// Bounds the cache, because any client can send arbitrary tokens.
-const MAX_ANSWERS: usize = 64;
+const MAX_ENTRIES: usize = 64;
 
 #[derive(Debug, Default)]
-pub(super) struct AuthCache(Vec<Answer>);
+pub(super) struct AuthCache(Vec<CachedDecision>);
 
 #[derive(Debug)]
-struct Answer {
+struct CachedDecision {
     token: [u8; SHA256_OUTPUT_LEN],
-    access: Access,
+    access: MetricsAccess,
     until: Instant,
 }
 
-fn hashed(token: &str) -> [u8; SHA256_OUTPUT_LEN] {
+fn hash_token(token: &str) -> [u8; SHA256_OUTPUT_LEN] {
     let mut hash = [0; SHA256_OUTPUT_LEN];
     hash.copy_from_slice(digest(&SHA256, token.as_bytes()).as_ref());
     hash
 }
 
 impl AuthCache {
-    pub(super) fn of(&self, token: &str, now: Instant) -> Option<Access> {
-        let token = hashed(token);
+    pub(super) fn get(&self, token: &str, now: Instant) -> Option<MetricsAccess> {
+        let token = hash_token(token);
         let mut valid = self.0.iter().filter(|answer| now < answer.until);
         let answer = valid.find(|answer| answer.token == token)?;
         Some(answer.access)
     }
 
-    pub(super) fn remember(&mut self, token: &str, access: Access, now: Instant) {
-        let token = hashed(token);
+    pub(super) fn insert(&mut self, token: &str, access: MetricsAccess, now: Instant) {
+        let token = hash_token(token);
         self.0
             .retain(|answer| now < answer.until && answer.token != token);
-        if self.0.len() >= MAX_ANSWERS {
+        if self.0.len() >= MAX_ENTRIES {
             // Evict denials first, so that invalid tokens cannot displace a valid one.
             let next = self.0.iter().enumerate();
-            let next = next.min_by_key(|(_, old)| (old.access == Access::Allowed, old.until));
+            let next =
+                next.min_by_key(|(_, old)| (old.access == MetricsAccess::Allowed, old.until));
             if let Some((place, _)) = next {
                 self.0.swap_remove(place);
             }
         }
         let valid_for = match access {
-            Access::Allowed => ALLOWED_FOR,
-            Access::Forbidden | Access::Unauthorized => REFUSED_FOR,
+            MetricsAccess::Allowed => ALLOW_TTL,
+            MetricsAccess::Forbidden | MetricsAccess::Unauthorized => DENY_TTL,
         };
-        self.0.push(Answer {
+        self.0.push(CachedDecision {
             token,
             access,
             until: now + valid_for,
@@ -65,28 +66,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_right_that_was_taken_away_ends_within_a_minute_and_a_new_one_counts_after_half_of_it() {
+    fn entries_expire_after_their_ttl() {
         let (mut known, now) = (AuthCache::default(), Instant::now());
-        known.remember("prometheus", Access::Allowed, now);
-        known.remember("tenant", Access::Forbidden, now);
+        known.insert("prometheus", MetricsAccess::Allowed, now);
+        known.insert("tenant", MetricsAccess::Forbidden, now);
         let after = |seconds| now + Duration::from_secs(seconds);
-        assert_eq!(known.of("prometheus", after(59)), Some(Access::Allowed));
-        assert_eq!(known.of("prometheus", after(60)), None);
-        assert_eq!(known.of("tenant", after(29)), Some(Access::Forbidden));
-        assert_eq!(known.of("tenant", after(30)), None);
-        known.remember("tenant", Access::Allowed, after(10));
-        assert_eq!(known.of("tenant", after(11)), Some(Access::Allowed));
+        assert_eq!(
+            known.get("prometheus", after(59)),
+            Some(MetricsAccess::Allowed)
+        );
+        assert_eq!(known.get("prometheus", after(60)), None);
+        assert_eq!(
+            known.get("tenant", after(29)),
+            Some(MetricsAccess::Forbidden)
+        );
+        assert_eq!(known.get("tenant", after(30)), None);
+        known.insert("tenant", MetricsAccess::Allowed, after(10));
+        assert_eq!(known.get("tenant", after(11)), Some(MetricsAccess::Allowed));
     }
 
     #[test]
-    fn many_wrong_tokens_cost_no_memory_and_do_not_displace_the_right_one() {
+    fn invalid_tokens_do_not_grow_cache_or_evict_valid_token() {
         let (mut known, now) = (AuthCache::default(), Instant::now());
-        known.remember("prometheus", Access::Allowed, now);
+        known.insert("prometheus", MetricsAccess::Allowed, now);
         for number in 0..1000 {
-            known.remember(&number.to_string(), Access::Unauthorized, now);
+            known.insert(&number.to_string(), MetricsAccess::Unauthorized, now);
         }
-        assert_eq!(known.0.len(), MAX_ANSWERS);
-        assert_eq!(known.of("prometheus", now), Some(Access::Allowed));
-        assert_eq!(known.of("999", now), Some(Access::Unauthorized));
+        assert_eq!(known.0.len(), MAX_ENTRIES);
+        assert_eq!(known.get("prometheus", now), Some(MetricsAccess::Allowed));
+        assert_eq!(known.get("999", now), Some(MetricsAccess::Unauthorized));
     }
 }

@@ -3,7 +3,7 @@
 //! A self-signed certificate provides encryption but no authentication. It is also the default in
 //! kube-rbac-proxy and controller-runtime.
 
-use disk::Disk;
+use disk::DiskWatchdog;
 use disk::regular_file::read_small;
 use rcgen::{CertifiedKey, generate_simple_self_signed};
 use rustls::ServerConfig;
@@ -17,7 +17,7 @@ use std::time::Duration;
 /// expire.
 const POLL_INTERVAL: Duration = Duration::from_secs(60);
 const MAX_BYTES: u64 = 1 << 20;
-const OWN_NAME: &str = "etcd-lifeboat";
+const SELF_SIGNED_NAME: &str = "etcd-lifeboat";
 
 /// Paths to a PEM-encoded certificate and its private key.
 #[derive(Debug, Clone)]
@@ -27,16 +27,16 @@ pub struct CertificateFiles {
 }
 
 /// The TLS configuration for new connections.
-pub(super) struct Certificate(Mutex<Arc<ServerConfig>>);
+pub(super) struct ReloadableCertificate(Mutex<Arc<ServerConfig>>);
 
-impl Certificate {
-    pub(super) fn of_our_own() -> Result<Certificate, String> {
+impl ReloadableCertificate {
+    pub(super) fn self_signed() -> Result<ReloadableCertificate, String> {
         let CertifiedKey { cert, signing_key } =
-            generate_simple_self_signed([OWN_NAME.to_string()])
+            generate_simple_self_signed([SELF_SIGNED_NAME.to_string()])
                 .map_err(|error| error.to_string())?;
         let key = PrivatePkcs8KeyDer::from(signing_key.serialize_der());
         let config = config(vec![cert.der().clone()], key.into())?;
-        Ok(Certificate(Mutex::new(config)))
+        Ok(ReloadableCertificate(Mutex::new(config)))
     }
 
     pub(super) fn current(&self) -> Arc<ServerConfig> {
@@ -46,14 +46,14 @@ impl Certificate {
 
     /// Loads the certificate from `files` and reloads it whenever it changes. Keeps the current
     /// certificate while the files are missing or invalid.
-    pub(super) async fn follow(&self, files: CertificateFiles) {
-        let disk = Disk::default();
+    pub(super) async fn watch_files(&self, files: CertificateFiles) {
+        let disk = DiskWatchdog::default();
         let (mut taken, mut reported) = (None, String::new());
         loop {
             let of = files.clone();
             let read = disk.run("reading the metrics certificate", move || read(&of));
             let read = read.await.map_err(|hangs| hangs.to_string()).flatten();
-            let problem = match self.take(read, &mut taken) {
+            let problem = match self.install_if_changed(read, &mut taken) {
                 Ok(()) => String::new(),
                 Err(problem) => problem,
             };
@@ -70,10 +70,10 @@ impl Certificate {
     }
 
     /// Installs the certificate in `read` if it differs from `taken`, the one last installed.
-    fn take(
+    fn install_if_changed(
         &self,
-        read: Result<Option<Pem>, String>,
-        taken: &mut Option<Pem>,
+        read: Result<Option<PemPair>, String>,
+        taken: &mut Option<PemPair>,
     ) -> Result<(), String> {
         let Some(new) = read? else {
             return Ok(());
@@ -89,26 +89,26 @@ impl Certificate {
 }
 
 #[derive(PartialEq, Eq)]
-struct Pem {
+struct PemPair {
     certificate: Vec<u8>,
     key: Vec<u8>,
 }
 
 /// Returns `None` if the certificate does not exist. Its Secret is optional and may appear later.
-fn read(files: &CertificateFiles) -> Result<Option<Pem>, String> {
+fn read(files: &CertificateFiles) -> Result<Option<PemPair>, String> {
     let read = |path: &Path| {
         read_small(path, MAX_BYTES).map_err(|error| format!("{}: {error}", path.display()))
     };
     if !files.certificate.exists() {
         return Ok(None);
     }
-    Ok(Some(Pem {
+    Ok(Some(PemPair {
         certificate: read(&files.certificate)?,
         key: read(&files.key)?,
     }))
 }
 
-impl Pem {
+impl PemPair {
     fn config(&self) -> Result<Arc<ServerConfig>, String> {
         let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&self.certificate).collect();
         let chain = chain.map_err(|error| format!("invalid PEM certificate: {error}"))?;
@@ -139,7 +139,7 @@ mod tests {
     use rustls::pki_types::ServerName;
     use rustls::{ClientConfig, ClientConnection, RootCertStore, ServerConnection};
 
-    fn pem() -> Pem {
+    fn pem() -> PemPair {
         let made = generate_simple_self_signed(["metrics".to_string()]).unwrap();
         let block = |name: &str, der: &[u8]| {
             let text = k8s_openapi::ByteString(der.to_vec());
@@ -147,14 +147,14 @@ mod tests {
             let text = text.as_str().unwrap();
             format!("-----BEGIN {name}-----\n{text}\n-----END {name}-----\n").into_bytes()
         };
-        Pem {
+        PemPair {
             certificate: block("CERTIFICATE", made.cert.der()),
             key: block("PRIVATE KEY", &made.signing_key.serialize_der()),
         }
     }
 
     /// Returns whether a client that trusts only `pem` can connect.
-    fn is_served(by: &Certificate, pem: &Pem) -> bool {
+    fn is_served(by: &ReloadableCertificate, pem: &PemPair) -> bool {
         let mut roots = RootCertStore::empty();
         let trusted = CertificateDer::from_pem_slice(&pem.certificate).unwrap();
         roots.add(trusted).unwrap();
@@ -183,17 +183,21 @@ mod tests {
     }
 
     #[test]
-    fn the_certificate_of_the_administrator_is_used_and_each_later_one_but_never_a_wrong_one() {
-        let certificate = Certificate::of_our_own().unwrap();
+    fn reloads_valid_certificates_and_rejects_invalid_ones() {
+        let certificate = ReloadableCertificate::self_signed().unwrap();
         let (first, second, mut taken) = (pem(), pem(), None);
         assert!(!is_served(&certificate, &first));
-        certificate.take(Ok(None), &mut taken).unwrap();
+        certificate
+            .install_if_changed(Ok(None), &mut taken)
+            .unwrap();
         for new in [&first, &second] {
-            let read = Pem {
+            let read = PemPair {
                 certificate: new.certificate.clone(),
                 key: new.key.clone(),
             };
-            certificate.take(Ok(Some(read)), &mut taken).unwrap();
+            certificate
+                .install_if_changed(Ok(Some(read)), &mut taken)
+                .unwrap();
             assert!(is_served(&certificate, new));
         }
         assert!(!is_served(&certificate, &first));
@@ -201,11 +205,15 @@ mod tests {
         for (certificate_of, key_of) in
             [(&first.certificate, &second.key), (&first.key, &first.key)]
         {
-            let wrong = Pem {
+            let wrong = PemPair {
                 certificate: certificate_of.clone(),
                 key: key_of.clone(),
             };
-            assert!(certificate.take(Ok(Some(wrong)), &mut taken).is_err());
+            assert!(
+                certificate
+                    .install_if_changed(Ok(Some(wrong)), &mut taken)
+                    .is_err()
+            );
         }
         assert!(is_served(&certificate, &second));
     }

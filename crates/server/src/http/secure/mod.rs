@@ -7,12 +7,12 @@
 mod auth_cache;
 mod certificate;
 
-use crate::http::listener::{self, Endpoints, metrics, text};
+use crate::http::listener::{self, Endpoints, metrics, text_response};
 use auth_cache::AuthCache;
-use certificate::Certificate;
 pub use certificate::CertificateFiles;
+use certificate::ReloadableCertificate;
 use cluster_client::api_error_message;
-use cluster_client::metrics_access::{Access, METRICS_PATH, review_access};
+use cluster_client::metrics_access::{METRICS_PATH, MetricsAccess, review_access};
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
 use hyper::header::AUTHORIZATION;
@@ -30,27 +30,31 @@ use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
 
-const CONNECTIONS: usize = 16;
+const MAX_CONNECTIONS: usize = 16;
 /// Applies to the entire connection. Matches Prometheus's default scrape timeout.
-const CONNECTION_LASTS: Duration = Duration::from_secs(10);
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Each connection costs a signature, and each new token costs two API server requests.
-const BETWEEN_CONNECTIONS: Duration = Duration::from_millis(100);
+const ACCEPT_INTERVAL: Duration = Duration::from_millis(100);
 /// Shorter than the scrape timeout, so that Prometheus shows the cause of a failure.
-const REVIEW_WITHIN: Duration = Duration::from_secs(5);
+const REVIEW_TIMEOUT: Duration = Duration::from_secs(5);
 /// Large enough for the headers with any token. hyper's default is 400 KiB per connection.
 const BUFFER_BYTES: usize = 32 << 10;
 
 /// The address and certificate of the HTTPS metrics endpoint.
 #[derive(Clone)]
-pub struct SecureListener {
+pub struct SecureListenerConfig {
     pub address: SocketAddr,
     /// `None` selects a self-signed certificate.
     pub files: Option<CertificateFiles>,
 }
 
 /// Serves requests until the process exits.
-pub(crate) async fn serve(secure: SecureListener, client: Client, answers: Arc<impl Endpoints>) {
-    let certificate = match Certificate::of_our_own() {
+pub(crate) async fn serve(
+    secure: SecureListenerConfig,
+    client: Client,
+    answers: Arc<impl Endpoints>,
+) {
+    let certificate = match ReloadableCertificate::self_signed() {
         Ok(certificate) => Arc::new(certificate),
         Err(problem) => {
             tracing::error!(
@@ -62,17 +66,17 @@ pub(crate) async fn serve(secure: SecureListener, client: Client, answers: Arc<i
     };
     if let Some(files) = secure.files {
         let certificate = certificate.clone();
-        tokio::spawn(async move { certificate.follow(files).await });
+        tokio::spawn(async move { certificate.watch_files(files).await });
     }
     let listener = listener::bind(secure.address, "--secure-listen-address").await;
     let listens_on = listener.local_addr().unwrap_or(secure.address);
     tracing::info!("serving metrics on https://{listens_on}{METRICS_PATH}");
-    let door = Arc::new(Door {
+    let door = Arc::new(Authorizer {
         client,
         known: Mutex::default(),
         is_failing: AtomicBool::new(false),
     });
-    let places = Arc::new(Semaphore::new(CONNECTIONS));
+    let places = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     loop {
         let Ok(place) = places.clone().acquire_owned().await else {
             return;
@@ -83,25 +87,26 @@ pub(crate) async fn serve(secure: SecureListener, client: Client, answers: Arc<i
             tokio::spawn(async move {
                 let serving = serve_one(stream, &certificate, &door, &*answers);
                 // An error affects only this client.
-                let _ = tokio::time::timeout(CONNECTION_LASTS, serving).await;
+                let _ = tokio::time::timeout(CONNECTION_TIMEOUT, serving).await;
                 drop(place);
             });
         }
-        tokio::time::sleep(BETWEEN_CONNECTIONS).await;
+        tokio::time::sleep(ACCEPT_INTERVAL).await;
     }
 }
 
 async fn serve_one(
     stream: TcpStream,
-    certificate: &Certificate,
-    door: &Door,
+    certificate: &ReloadableCertificate,
+    door: &Authorizer,
     answers: &impl Endpoints,
 ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
     let stream = TlsAcceptor::from(certificate.current())
         .accept(stream)
         .await?;
-    let answer =
-        service_fn(async |request| Ok::<_, Infallible>(answer(&request, door, answers).await));
+    let answer = service_fn(async |request| {
+        Ok::<_, Infallible>(handle_request(&request, door, answers).await)
+    });
     http1::Builder::new()
         .timer(TokioTimer::new())
         .keep_alive(false)
@@ -111,35 +116,35 @@ async fn serve_one(
     Ok(())
 }
 
-async fn answer(
+async fn handle_request(
     request: &Request<Incoming>,
-    door: &Door,
+    door: &Authorizer,
     answers: &impl Endpoints,
 ) -> Response<Full<Bytes>> {
     if request.uri().path() != METRICS_PATH {
-        return text(StatusCode::NOT_FOUND, "not found: use /metrics\n".into());
+        return text_response(StatusCode::NOT_FOUND, "not found: use /metrics\n".into());
     }
     if request.method() != Method::GET {
         let only = "only GET is allowed\n";
-        return text(StatusCode::METHOD_NOT_ALLOWED, only.into());
+        return text_response(StatusCode::METHOD_NOT_ALLOWED, only.into());
     }
     let access = match bearer_token(request) {
-        Some(token) => door.access(token).await,
-        None => Ok(Access::Unauthorized),
+        Some(token) => door.authorize(token).await,
+        None => Ok(MetricsAccess::Unauthorized),
     };
     match access {
-        Ok(Access::Allowed) => metrics(answers),
-        Ok(Access::Forbidden) => text(
+        Ok(MetricsAccess::Allowed) => metrics(answers),
+        Ok(MetricsAccess::Forbidden) => text_response(
             StatusCode::FORBIDDEN,
             "forbidden: this user needs a ClusterRole that grants get on the nonResourceURL \
              /metrics\n"
                 .into(),
         ),
-        Ok(Access::Unauthorized) => text(
+        Ok(MetricsAccess::Unauthorized) => text_response(
             StatusCode::UNAUTHORIZED,
             "unauthorized: send a valid bearer token\n".into(),
         ),
-        Err(_) => text(
+        Err(_) => text_response(
             StatusCode::INTERNAL_SERVER_ERROR,
             "cannot check the client's permissions with the API server; see the etcd-lifeboat \
              log for details\n"
@@ -156,7 +161,7 @@ fn bearer_token(request: &Request<Incoming>) -> Option<&str> {
 }
 
 /// Authorizes bearer tokens with the API server and caches the results.
-struct Door {
+struct Authorizer {
     client: Client,
     known: Mutex<AuthCache>,
     /// Whether the last review failed. Only the first of consecutive failures is logged, because a
@@ -164,16 +169,16 @@ struct Door {
     is_failing: AtomicBool,
 }
 
-impl Door {
-    async fn access(&self, token: &str) -> Result<Access, ()> {
+impl Authorizer {
+    async fn authorize(&self, token: &str) -> Result<MetricsAccess, ()> {
         let known = || self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(access) = known().of(token, Instant::now()) {
+        if let Some(access) = known().get(token, Instant::now()) {
             return Ok(access);
         }
         let reviewing = review_access(&self.client, token);
-        let problem = match tokio::time::timeout(REVIEW_WITHIN, reviewing).await {
+        let problem = match tokio::time::timeout(REVIEW_TIMEOUT, reviewing).await {
             Ok(Ok(access)) => {
-                known().remember(token, access, Instant::now());
+                known().insert(token, access, Instant::now());
                 self.is_failing.store(false, Ordering::Relaxed);
                 return Ok(access);
             }

@@ -3,22 +3,24 @@
 
 mod pod_policy;
 
-use crate::support::cluster::{Operated, Operator, SET, cluster, condition, get, kept, stale};
+use crate::support::cluster::{
+    Operator, OperatorCluster, SET, cluster, condition, get, kept, stale,
+};
 use crate::support::node;
 use crate::support::node::{told, wait_until};
 use serde_json::{Value, json};
 use std::path::Path;
 use std::process::Output;
 use std::time::Duration;
-use test_support::kubernetes::faults::Fault;
-use test_support::node_trees::Kind;
+use test_support::kubernetes::faults::ClusterFault;
+use test_support::node_trees::NodeTreeKind;
 
-fn schedule(cluster: &Operated, schedule: &str) {
+fn schedule(cluster: &OperatorCluster, schedule: &str) {
     let patch = format!(r#"{{"spec":{{"etcd":{{"schedule":"{schedule}"}}}}}}"#);
     let _ = cluster.kubectl_ok(&["patch", "backup", "default", "--type=merge", "-p", &patch]);
 }
 
-fn all_well(cluster: &Operated) {
+fn all_well(cluster: &OperatorCluster) {
     wait_until("that all is well", || {
         let (holds, reason, _) = stale(cluster, "default")?;
         (!holds && reason == "AsExpected").then_some(())
@@ -26,7 +28,7 @@ fn all_well(cluster: &Operated) {
 }
 
 /// Sends an object to the API server as the user of `kubeconfig`.
-fn create(cluster: &Operated, kubeconfig: &Path, object: &Value, how: &[&str]) -> Output {
+fn create(cluster: &OperatorCluster, kubeconfig: &Path, object: &Value, how: &[&str]) -> Output {
     let path = cluster.dir().join("object.json");
     std::fs::write(&path, object.to_string()).unwrap();
     let who = ["--kubeconfig", kubeconfig.to_str().unwrap()];
@@ -34,7 +36,7 @@ fn create(cluster: &Operated, kubeconfig: &Path, object: &Value, how: &[&str]) -
 }
 
 #[test]
-fn a_node_that_nobody_can_parse_does_not_blind_the_operator_and_it_waits_for_its_api_server() {
+fn operator_tolerates_an_unparsable_node_and_a_late_api_server() {
     let Some(mut cluster) = cluster(2, None) else {
         return;
     };
@@ -42,12 +44,12 @@ fn a_node_that_nobody_can_parse_does_not_blind_the_operator_and_it_waits_for_its
     let patch = r#"[{"op":"replace","path":"/metadata/managedFields/0/time","value":"9999-12-31T23:59:59Z"}]"#;
     let _ = cluster.kubectl_ok(&["patch", "node", "node-2", "--type=json", "-p", patch]);
     // Without an API server, the operator retries instead of exiting.
-    cluster.fault(Fault::Cut, "outside").unwrap();
+    cluster.fault(ClusterFault::Cut, "outside").unwrap();
     let mut operator = Operator::start(&cluster, "a", &[]);
     operator.wait_for("metrics on http://");
     operator.wait_for("; retrying");
     assert!(operator.child.try_wait().unwrap().is_none(), "it has ended");
-    cluster.fault(Fault::Heal, "outside").unwrap();
+    cluster.fault(ClusterFault::Heal, "outside").unwrap();
     all_well(&cluster);
     wait_until("its readiness", || {
         (operator.get("/readyz").0 == 200).then_some(())
@@ -67,7 +69,7 @@ fn a_node_that_nobody_can_parse_does_not_blind_the_operator_and_it_waits_for_its
 
 #[test]
 #[ignore = "a long story"]
-fn a_newest_backup_or_a_node_backup_that_is_removed_makes_no_older_one_new() {
+fn deleting_backups_or_status_does_not_make_a_node_fresh() {
     let Some(mut cluster) = cluster(3, None) else {
         return;
     };
@@ -78,11 +80,12 @@ fn a_newest_backup_or_a_node_backup_that_is_removed_makes_no_older_one_new() {
         (kept(&cluster)[0].len() == 3).then_some(())
     });
     all_well(&cluster);
-    cluster.fault(Fault::Stop, "etcd/node-1").unwrap();
-    let is_stale = |cluster: &Operated| stale(cluster, "default").is_some_and(|(holds, ..)| holds);
+    cluster.fault(ClusterFault::Stop, "etcd/node-1").unwrap();
+    let is_stale =
+        |cluster: &OperatorCluster| stale(cluster, "default").is_some_and(|(holds, ..)| holds);
     wait_until("that it is stale", || is_stale(&cluster).then_some(()));
     let repository = cluster.nodes()[0].root.join("var/lib/etcd-auto-backup");
-    let newest = |cluster: &Operated| {
+    let newest = |cluster: &OperatorCluster| {
         let told = get(cluster, &["nodebackup", "node-1"])?;
         Some(told["status"]["lastVerified"]["name"].to_string())
     };
@@ -103,12 +106,12 @@ fn a_newest_backup_or_a_node_backup_that_is_removed_makes_no_older_one_new() {
     std::thread::sleep(Duration::from_secs(2));
     assert!(is_stale(&cluster));
     // Only a new backup makes the node fresh again.
-    cluster.fault(Fault::Start, "etcd/node-1").unwrap();
+    cluster.fault(ClusterFault::Start, "etcd/node-1").unwrap();
     all_well(&cluster);
 }
 
 #[test]
-fn whoever_may_ask_for_a_backup_decides_nothing_about_those_of_others() {
+fn requester_cannot_affect_other_backups() {
     let Some(cluster) = cluster(1, None) else {
         return;
     };
@@ -302,8 +305,8 @@ fn a_node_of_another_layout_is_found_from_its_pod_by_its_label() {
     all_well(&cluster);
 
     for (kind, layout, platform) in [
-        (Kind::Kubespray, "kubespray", "kubespray"),
-        (Kind::K3s, "rancher", "k3s"),
+        (NodeTreeKind::Kubespray, "kubespray", "kubespray"),
+        (NodeTreeKind::K3s, "rancher", "k3s"),
     ] {
         let _ = std::fs::remove_file(&manifest);
         let _ = std::fs::remove_file(root.join("etc/etcd.env"));

@@ -1,7 +1,7 @@
 //! Tests that the admission policy lets the operator create its own pods and no others.
 
 use crate::support::cluster::{
-    IMAGE, Operated, Operator, bare_cluster, get, local_volumes, manifests, other_program,
+    IMAGE, Operator, OperatorCluster, bare_cluster, get, local_volumes, manifests, other_program,
 };
 use crate::support::node::wait_until;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
@@ -11,7 +11,7 @@ use kube::api::{
 use platform::NodeLayout;
 use serde_json::{Value, json};
 use std::process::Command;
-use test_support::kubernetes::cluster::client_of;
+use test_support::kubernetes::cluster::client_from_kubeconfig;
 
 const SERVERS: &str = "DaemonSet/backup-server-daemon-set";
 const VOLUMES: &str = "StatefulSet/etcd-backup-volume-node-1";
@@ -135,7 +135,7 @@ fn the_operators_token_can_create_the_operators_pods_and_no_others() {
     cluster.kubeconfig = cluster.account_kubeconfig("etcd-lifeboat", "etcd-lifeboat-operator");
     cluster.may_be_refused = true;
     let workloads = create_every_workload(&cluster, directory);
-    let client = cluster.block_on(client_of(&cluster.kubeconfig));
+    let client = cluster.block_on(client_from_kubeconfig(&cluster.kubeconfig));
     let create = |workload: &str, change: Option<(&str, &Value)>| {
         let (kind, name) = workload.split_once('/').unwrap();
         let is_wanted = |one: &&Value| one["kind"] == kind && one["metadata"]["name"] == name;
@@ -197,7 +197,7 @@ fn the_operators_token_can_create_the_operators_pods_and_no_others() {
 }
 
 /// Lets an operator create every kind of workload, for every node layout, and returns them.
-fn create_every_workload(cluster: &Operated, directory: &str) -> Vec<Value> {
+fn create_every_workload(cluster: &OperatorCluster, directory: &str) -> Vec<Value> {
     local_volumes(cluster, "local");
     // Without a role label, these nodes get a DaemonSet but no pods.
     let mut objects: Vec<_> = NodeLayout::all()

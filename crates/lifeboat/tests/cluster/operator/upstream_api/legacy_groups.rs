@@ -1,19 +1,19 @@
 //! Tests that `Backup`s in OpenShift's API groups keep their settings when OpenShift changes those
 //! groups.
 
-use crate::operator::upstream_api::person;
+use crate::operator::upstream_api::run_as_admin;
 use crate::support::cluster::{
-    IMAGE, Operated, Operator, bare_cluster, cluster, get, kept, kubectl_lifeboat, manifests,
+    IMAGE, Operator, OperatorCluster, bare_cluster, cluster, get, kept, kubectl_lifeboat, manifests,
 };
 use crate::support::node::{told, wait_until};
-use cluster_api::api_group::Group;
+use cluster_api::api_group::ApiGroup;
 use cluster_api::resources::crds;
 use rstest::rstest;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::process::Output;
 use test_support::kubernetes::crd::{any_fields, crd};
-use test_support::kubernetes::openshift::Flavour;
+use test_support::kubernetes::openshift::OpenShiftFlavor;
 
 const OWN: &str = "backups.lifeboat.etcd.io";
 const LEGACY: &str = "backups.config.openshift.io";
@@ -26,7 +26,7 @@ const SETTINGS: [&str; 4] = [
     "--keep-daily=30",
 ];
 
-fn send(cluster: &Operated, command: &[&str], object: &Value) -> Output {
+fn send(cluster: &OperatorCluster, command: &[&str], object: &Value) -> Output {
     let path = cluster.dir().join("object.json");
     std::fs::write(&path, object.to_string()).unwrap();
     cluster.kubectl(&[command, &["-f", path.to_str().unwrap()]].concat())
@@ -39,8 +39,8 @@ fn succeeds(output: Output) -> String {
 }
 
 /// Creates the CRDs as earlier operators did, and `Backup`s with settings other than the defaults.
-fn create_legacy_objects(cluster: &Operated) {
-    for crd in &crds(Group::OpenShift)[..2] {
+fn create_legacy_objects(cluster: &OperatorCluster) {
+    for crd in &crds(ApiGroup::OpenShift)[..2] {
         let mut crd = json!(crd);
         crd["metadata"]["labels"] = json!({"app.kubernetes.io/managed-by": "etcd-lifeboat"});
         let create = ["create", "--field-manager=etcd-lifeboat-operator"];
@@ -68,7 +68,7 @@ spec: {etcd: {schedule: '@monthly'}}
 /// Waits until the workloads belong to the `Backup`s of this CRD. Whenever the backup servers
 /// exist meanwhile, they must have their settings.
 #[track_caller]
-fn assert_settings_in_effect(cluster: &Operated, crd: &str) {
+fn assert_settings_in_effect(cluster: &OperatorCluster, crd: &str) {
     let workload = |kind, name| get(cluster, &["-n", cluster.namespace, kind, name]);
     wait_until("the workloads of these Backups", || {
         let servers = workload("daemonset", "backup-server-daemon-set")?;
@@ -88,7 +88,7 @@ fn assert_settings_in_effect(cluster: &Operated, crd: &str) {
 
 /// Applies a CRD of `EtcdBackup` with only version v1 as OpenShift's updater does: it replaces the
 /// spec of an existing CRD, or else creates one (`lib/resourceapply/apiext.go`).
-fn try_update_to_v1(cluster: &Operated) -> Output {
+fn try_update_to_v1(cluster: &OperatorCluster) -> Output {
     let required = crd("operator.openshift.io/v1", "EtcdBackup", any_fields());
     let Some(mut existing) = get(cluster, &["crd", LEGACY_REQUESTS]) else {
         return send(cluster, &["create", UPDATER, "--dry-run=server"], &required);
@@ -103,7 +103,10 @@ fn try_update_to_v1(cluster: &Operated) -> Output {
 
 /// Creates and changes legacy `Backup`s until the API server refuses that. Returns the names that
 /// it has accepted, and the last schedule of the first of them.
-fn write_until_refused(cluster: &Operated, is_over: impl Fn() -> bool) -> (Vec<String>, String) {
+fn write_until_refused(
+    cluster: &OperatorCluster,
+    is_over: impl Fn() -> bool,
+) -> (Vec<String>, String) {
     let (mut names, mut schedule) = (Vec::new(), String::new());
     for number in 0.. {
         let (name, next) = (format!("late-{number}"), format!("{} 0 1 1 *", number % 60));
@@ -139,8 +142,8 @@ fn write_until_refused(cluster: &Operated, is_over: impl Fn() -> bool) -> (Vec<S
     (names, schedule)
 }
 
-fn upgrade_risks(cluster: &Operated) -> (bool, BTreeSet<String>) {
-    let status = told(&person(cluster, &["status"]));
+fn upgrade_risks(cluster: &OperatorCluster) -> (bool, BTreeSet<String>) {
+    let status = told(&run_as_admin(cluster, &["status"]));
     let answer = kubectl_lifeboat(cluster, &["upgrade-check", "--output=json"]);
     let answer: Value = serde_json::from_slice(&answer.stdout).unwrap_or_default();
     let findings = answer["findings"].as_array().into_iter().flatten();
@@ -154,8 +157,8 @@ fn upgrade_risks(cluster: &Operated) -> (bool, BTreeSet<String>) {
 }
 
 #[test]
-fn on_openshift_a_move_unblocks_the_upgrade_and_the_feature_gate_changes_no_setting() {
-    let Some(mut cluster) = bare_cluster(1, Some(Flavour::default())) else {
+fn move_unblocks_the_openshift_upgrade_and_keeps_settings() {
+    let Some(mut cluster) = bare_cluster(1, Some(OpenShiftFlavor::default())) else {
         return;
     };
     cluster.may_be_refused = true;
@@ -172,7 +175,7 @@ fn on_openshift_a_move_unblocks_the_upgrade_and_the_feature_gate_changes_no_sett
 
     // No write that the API server accepts during the move is lost.
     let (names, schedule) = std::thread::scope(|scope| {
-        let moving = scope.spawn(|| person(&cluster, &["move-resources", "--yes"]));
+        let moving = scope.spawn(|| run_as_admin(&cluster, &["move-resources", "--yes"]));
         let written = write_until_refused(&cluster, || moving.is_finished());
         succeeds(moving.join().unwrap());
         written
@@ -193,7 +196,10 @@ fn on_openshift_a_move_unblocks_the_upgrade_and_the_feature_gate_changes_no_sett
         (upgrade_risks(&cluster) == (false, BTreeSet::new())).then_some(())
     });
 
-    let moved = succeeds(person(&cluster, &["move-resources", "--back", "--yes"]));
+    let moved = succeeds(run_as_admin(
+        &cluster,
+        &["move-resources", "--back", "--yes"],
+    ));
     assert!(moved.contains("can block an OpenShift upgrade"), "{moved}");
     assert_settings_in_effect(&cluster, LEGACY);
     wait_until("the garbage collector", || {
@@ -212,7 +218,7 @@ fn on_openshift_a_move_unblocks_the_upgrade_and_the_feature_gate_changes_no_sett
     let patch = ["patch", "featuregate", "cluster", "--subresource=status"];
     let _ = cluster.kubectl_ok(&[&patch[..], &["--type=merge", "-p", gate]].concat());
     assert_settings_in_effect(&cluster, OWN);
-    succeeds(person(&cluster, &["request-backup"]));
+    succeeds(run_as_admin(&cluster, &["request-backup"]));
     // OpenShift's Backup/default is still followed.
     let _ = cluster.kubectl_ok(&[
         "annotate",
@@ -224,7 +230,7 @@ fn on_openshift_a_move_unblocks_the_upgrade_and_the_feature_gate_changes_no_sett
         let annotations = get(&cluster, &[OWN, "default"])?["metadata"]["annotations"].take();
         (annotations["lifeboat.etcd.io/keep-hourly"] == "7").then_some(())
     });
-    let planned = succeeds(person(&cluster, &["move-resources", "--dry-run"]));
+    let planned = succeeds(run_as_admin(&cluster, &["move-resources", "--dry-run"]));
     for words in [
         format!(
             "the CRD {LEGACY} is managed by \"cluster-version-operator\", so it and its objects \
@@ -234,7 +240,7 @@ fn on_openshift_a_move_unblocks_the_upgrade_and_the_feature_gate_changes_no_sett
     ] {
         assert!(planned.contains(&words), "{planned}");
     }
-    succeeds(person(&cluster, &["move-resources", "--yes"]));
+    succeeds(run_as_admin(&cluster, &["move-resources", "--yes"]));
     assert!(get(&cluster, &[LEGACY, "default"]).is_some());
     succeeds(try_update_to_v1(&cluster));
     let _ = cluster.kubectl_ok(&["delete", "crd", LEGACY]);
@@ -248,9 +254,11 @@ fn on_openshift_a_move_unblocks_the_upgrade_and_the_feature_gate_changes_no_sett
 }
 
 #[rstest]
-#[case::openshift_removes_it(Some(Flavour::default()))]
+#[case::openshift_removes_it(Some(OpenShiftFlavor::default()))]
 #[case::another_owner_replaces_it(None)]
-fn the_settings_outlive_the_crd_of_backup_and_a_restart(#[case] openshift: Option<Flavour>) {
+fn the_settings_outlive_the_crd_of_backup_and_a_restart(
+    #[case] openshift: Option<OpenShiftFlavor>,
+) {
     let Some(cluster) = cluster(1, openshift) else {
         return;
     };

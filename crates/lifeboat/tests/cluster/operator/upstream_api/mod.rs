@@ -4,7 +4,7 @@
 
 mod legacy_groups;
 
-use crate::support::cluster::{Operated, Operator, cluster, condition, degraded, get, kept};
+use crate::support::cluster::{Operator, OperatorCluster, cluster, condition, degraded, get, kept};
 use crate::support::node;
 use crate::support::node::{told, wait_until};
 use serde_json::{Value, json};
@@ -25,7 +25,7 @@ fn etcd_backup() -> String {
 }
 
 /// Counts the events with this reason that concern a CRD.
-fn events(cluster: &Operated, reason: &str) -> usize {
+fn events(cluster: &OperatorCluster, reason: &str) -> usize {
     let events = get(cluster, &["-n", "default", "events"]).unwrap();
     let events = events["items"].as_array().unwrap().clone();
     let of_crds = |event: &&Value| {
@@ -35,8 +35,8 @@ fn events(cluster: &Operated, reason: &str) -> usize {
 }
 
 /// Counts the operator's write requests.
-fn writes(cluster: &Operated) -> usize {
-    let asked = cluster.asked_by(cluster.namespace, "etcd-lifeboat-operator");
+fn writes(cluster: &OperatorCluster) -> usize {
+    let asked = cluster.audit_events(cluster.namespace, "etcd-lifeboat-operator");
     let is_write = |event: &&Value| {
         let verb = event["verb"].as_str().unwrap_or_default();
         let resource = event["objectRef"]["resource"].as_str().unwrap_or_default();
@@ -46,7 +46,7 @@ fn writes(cluster: &Operated) -> usize {
     asked.iter().filter(is_write).count()
 }
 
-fn person(cluster: &Operated, args: &[&str]) -> std::process::Output {
+fn run_as_admin(cluster: &OperatorCluster, args: &[&str]) -> std::process::Output {
     node::command(args)
         .env("KUBECONFIG", cluster.outside_kubeconfig())
         .output()
@@ -54,7 +54,7 @@ fn person(cluster: &Operated, args: &[&str]) -> std::process::Output {
 }
 
 #[test]
-fn with_another_etcdbackup_the_servers_go_on_requests_are_jobs_and_it_is_reported_once() {
+fn incompatible_etcdbackup_crd_falls_back_to_jobs() {
     let Some(cluster) = cluster(2, None) else {
         return;
     };
@@ -119,7 +119,7 @@ fn with_another_etcdbackup_the_servers_go_on_requests_are_jobs_and_it_is_reporte
 
     // A request is a Job on each node.
     let before = kept(&cluster);
-    let asked = person(&cluster, &["request-backup"]);
+    let asked = run_as_admin(&cluster, &["request-backup"]);
     assert!(asked.status.success(), "{}", told(&asked));
     assert!(
         told(&asked).contains("creating backup Jobs directly instead"),
@@ -138,12 +138,12 @@ fn with_another_etcdbackup_the_servers_go_on_requests_are_jobs_and_it_is_reporte
             .zip(&after)
             .all(|(before, after)| after.len() == before.len() + 1)
     );
-    let one = person(
+    let one = run_as_admin(
         &cluster,
         &["request-backup", "--node", &cluster.nodes()[0].name],
     );
     assert!(told(&one).contains("1/1 nodes"), "{}", told(&one));
-    let none = person(&cluster, &["request-backup", "--pvc-name", "x"]);
+    let none = run_as_admin(&cluster, &["request-backup", "--pvc-name", "x"]);
     assert_eq!(none.status.code(), Some(1));
     assert!(told(&none).contains("omit --pvc-name"), "{}", told(&none));
     let requests = get(&cluster, &["etcdbackups"]).unwrap();

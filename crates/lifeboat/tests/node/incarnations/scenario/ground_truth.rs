@@ -8,7 +8,7 @@ pub(crate) type State = BTreeMap<String, String>;
 
 /// The state of etcd from a revision onward.
 #[derive(Debug, Clone)]
-pub(crate) struct Moment {
+pub(crate) struct GroundTruthEntry {
     /// The incarnation, counted from 0.
     pub life: usize,
     pub at: Timestamp,
@@ -17,19 +17,19 @@ pub(crate) struct Moment {
 }
 
 /// The time of each read by etcd-lifeboat, and the number of states recorded until then.
-pub(crate) type Looks = Vec<(Timestamp, usize)>;
+pub(crate) type ObservationLog = Vec<(Timestamp, usize)>;
 
 /// All states in order, and the points at which etcd-lifeboat observed them.
 #[derive(Debug, Default)]
-pub(crate) struct Truth {
-    moments: Vec<Moment>,
-    pub looks: Looks,
+pub(crate) struct GroundTruth {
+    moments: Vec<GroundTruthEntry>,
+    pub looks: ObservationLog,
 }
 
-impl Truth {
-    pub(crate) fn begin_life(&mut self, at: Timestamp, revision: i64, state: State) {
+impl GroundTruth {
+    pub(crate) fn begin_incarnation(&mut self, at: Timestamp, revision: i64, state: State) {
         let life = self.moments.last().map_or(0, |last| last.life + 1);
-        self.moments.push(Moment {
+        self.moments.push(GroundTruthEntry {
             life,
             at,
             revision,
@@ -48,11 +48,11 @@ impl Truth {
     }
 
     /// Records that etcd-lifeboat read the member, for a backup or for the change log.
-    pub(crate) fn look(&mut self, at: Timestamp) {
+    pub(crate) fn observe(&mut self, at: Timestamp) {
         self.looks.push((at, self.moments.len()));
     }
 
-    pub(crate) fn now(&self) -> &Moment {
+    pub(crate) fn now(&self) -> &GroundTruthEntry {
         self.moments.last().unwrap()
     }
 
@@ -69,7 +69,7 @@ impl Truth {
     }
 
     /// Returns the states of an incarnation up to its last observation.
-    fn read_of(&self, life: usize) -> Vec<&Moment> {
+    fn observed_states(&self, life: usize) -> Vec<&GroundTruthEntry> {
         let mut looks = self.looks.iter().map(|(_, count)| *count);
         let last = looks.rfind(|count| self.moments[count - 1].life == life);
         let read = self.moments[..last.unwrap_or(0)].iter();
@@ -80,7 +80,7 @@ impl Truth {
     pub(crate) fn at_revision(&self, revision: i64) -> Vec<&State> {
         let mut found: Vec<&State> = Vec::new();
         for life in 0..=self.now().life {
-            let read = self.read_of(life);
+            let read = self.observed_states(life);
             let has_reached = read.last().is_some_and(|last| last.revision >= revision);
             let then = read.into_iter().rfind(|one| one.revision <= revision);
             if let Some(then) = then.filter(|_| has_reached)
@@ -102,8 +102,8 @@ impl Truth {
 
     /// Counts the observed changes after `since`.
     pub(crate) fn changes_read(&self, since: Timestamp) -> usize {
-        let lives = (0..=self.now().life).map(|life| self.read_of(life));
-        let of_life = |read: Vec<&Moment>| {
+        let lives = (0..=self.now().life).map(|life| self.observed_states(life));
+        let of_life = |read: Vec<&GroundTruthEntry>| {
             let changes = read.into_iter().skip(1);
             changes.filter(|change| change.at > since).count()
         };
@@ -117,15 +117,15 @@ impl Truth {
     }
 
     /// Returns the times of all observations.
-    pub(crate) fn looks(&self) -> Vec<Timestamp> {
+    pub(crate) fn observation_times(&self) -> Vec<Timestamp> {
         self.looks.iter().map(|(at, _)| *at).collect()
     }
 
-    pub(crate) fn last_look(&self) -> Timestamp {
+    pub(crate) fn last_observed_at(&self) -> Timestamp {
         self.looks.last().unwrap().0
     }
 
-    pub(crate) fn looked_revisions(&self) -> Vec<i64> {
+    pub(crate) fn observed_revisions(&self) -> Vec<i64> {
         let looks = self.looks.iter();
         looks
             .map(|(_, count)| self.moments[count - 1].revision)

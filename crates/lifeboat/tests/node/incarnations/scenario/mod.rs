@@ -12,30 +12,30 @@ use crate::support::node::clock::Clock;
 use crate::support::node::on_disk::snapshot;
 use crate::support::node::restore::take_into_log;
 use crate::support::node::{backup_command, command, text, told, wait_until};
-use ground_truth::{Looks, State, Truth};
-use repository::change_log::{ChangeLog, Reading, taken_at};
+use ground_truth::{GroundTruth, ObservationLog, State};
+use repository::change_log::{ChangeLog, SnapshotOrigin, taken_at};
 use repository::directory::Repository;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use tempfile::TempDir;
-use test_support::etcd_binaries::require_usual;
-use test_support::etcd_server::Server;
+use test_support::etcd_binaries::require_default;
+use test_support::etcd_server::TestEtcd;
 
 const MAPS: &str = "/registry/configmaps/shop/";
 pub(crate) const HOUR: i64 = 60;
 pub(crate) const DAY: i64 = 24 * HOUR;
 
 /// A single-member cluster and the record of everything that happened to it.
-pub(crate) struct Story {
-    pub server: Server,
-    pub truth: Truth,
+pub(crate) struct ClusterScenario {
+    pub server: TestEtcd,
+    pub truth: GroundTruth,
     clock: Clock,
     dir: TempDir,
     /// The member's name and peer URL.
     member: [String; 2],
     /// The cluster's other node and its observations.
-    other: Option<(Server, Looks)>,
+    other: Option<(TestEtcd, ObservationLog)>,
     is_on_other: bool,
     /// The transcript for failure messages.
     steps: Vec<String>,
@@ -55,23 +55,23 @@ fn namespace(uid: &str) -> Vec<u8> {
     [b"k8s\0".to_vec(), field(1, &kind), field(2, &object)].concat()
 }
 
-impl Story {
+impl ClusterScenario {
     /// Returns `None` if etcd or a library is missing, in which case the test is skipped.
-    pub(crate) fn begin() -> Option<Story> {
-        let mut story = Story::begin_without_kubernetes()?;
+    pub(crate) fn begin() -> Option<ClusterScenario> {
+        let mut story = ClusterScenario::begin_without_kubernetes()?;
         story.install_kubernetes();
         Some(story)
     }
 
-    pub(crate) fn begin_without_kubernetes() -> Option<Story> {
+    pub(crate) fn begin_without_kubernetes() -> Option<ClusterScenario> {
         let dir = TempDir::new().unwrap();
         let clock = Clock::new(dir.path())?;
-        let server = Server::start(&require_usual()?);
+        let server = TestEtcd::start(&require_default()?);
         let member = member_of(&server);
         std::fs::create_dir(dir.path().join("backups")).unwrap();
-        let mut story = Story {
+        let mut story = ClusterScenario {
             server,
-            truth: Truth::default(),
+            truth: GroundTruth::default(),
             clock,
             dir,
             member,
@@ -81,7 +81,7 @@ impl Story {
             answers: Vec::new(),
             faults: Vec::new(),
         };
-        story.begin_life();
+        story.begin_incarnation();
         Some(story)
     }
 
@@ -112,10 +112,10 @@ impl Story {
         self.step("Kubernetes is installed");
     }
 
-    fn begin_life(&mut self) {
+    fn begin_incarnation(&mut self) {
         let revision = self.server.client().member_id_and_revision().1;
         let state = self.read_etcd();
-        self.truth.begin_life(self.now(), revision, state);
+        self.truth.begin_incarnation(self.now(), revision, state);
     }
 
     /// Reads the current state directly from etcd.
@@ -196,14 +196,14 @@ impl Story {
         let opened = Repository::open(&repository).unwrap();
         let entries = opened.entries().unwrap();
         let newest = entries.iter().max_by_key(|entry| &entry.name).unwrap();
-        let record = newest.record().unwrap();
-        let reading = Reading {
+        let record = newest.metadata().unwrap();
+        let reading = SnapshotOrigin {
             cluster_id: u64::from_str_radix(&record.member.cluster_id, 16).unwrap(),
             at: taken_at(record),
         };
-        let log = ChangeLog::of(&opened);
+        let log = ChangeLog::for_repository(&opened);
         take_into_log(&log, &snapshot(&repository, &newest.name), &reading);
-        self.truth.look(reading.at);
+        self.truth.observe(reading.at);
         self.step(&format!("back up as {}", newest.name));
         self.later(1);
         newest.name.clone()
@@ -221,23 +221,27 @@ impl Story {
         self.later(1);
         let status = ["endpoint", "status", "-w", "json"];
         let status: Value = serde_json::from_str(&self.server.etcdctl_ok(&status)).unwrap();
-        let reading = Reading {
+        let reading = SnapshotOrigin {
             cluster_id: status[0]["Status"]["header"]["cluster_id"]
                 .as_u64()
                 .unwrap(),
             at: self.now(),
         };
         let read = self.server.snapshot("changes.db", &[]);
-        let log = ChangeLog::of(&Repository::open(&self.repository()).unwrap());
+        let log = ChangeLog::for_repository(&Repository::open(&self.repository()).unwrap());
         take_into_log(&log, &read, &reading);
-        self.truth.look(reading.at);
+        self.truth.observe(reading.at);
         self.step("read the changes");
         self.later(1);
     }
 
     /// Restarts etcd with the same name and URLs on a data directory that `make` creates. This
     /// starts a new incarnation, unless `make` fails.
-    fn begin_with(&mut self, what: &str, make: impl FnOnce(&Story, &Path) -> Result<(), String>) {
+    fn begin_with(
+        &mut self,
+        what: &str,
+        make: impl FnOnce(&ClusterScenario, &Path) -> Result<(), String>,
+    ) {
         self.later(1);
         self.server.stop();
         let data_dir = self.server.data_dir();
@@ -250,10 +254,10 @@ impl Story {
             std::fs::remove_dir_all(&old).unwrap();
         }
         let binaries = self.server.binaries.clone();
-        self.server.start_again(&binaries);
+        self.server.restart(&binaries);
         match made {
             Ok(()) => {
-                self.begin_life();
+                self.begin_incarnation();
                 self.step(&format!("NEW LIFE: {what}"));
             }
             Err(said) => self.step(&format!("{what}: refused: {said}")),
@@ -302,13 +306,13 @@ impl Story {
         let copy = self.dir.path().join(format!("copy-{}", self.steps.len()));
         copy_dir(&self.server.data_dir(), &copy);
         let binaries = self.server.binaries.clone();
-        self.server.start_again(&binaries);
+        self.server.restart(&binaries);
         self.step("the data directory is copied");
         copy
     }
 
     /// Starts a new incarnation from a copy of the data directory.
-    pub(crate) fn put_copy_back(&mut self, copy: &Path) {
+    pub(crate) fn revert_data_dir(&mut self, copy: &Path) {
         self.begin_with("the copy of the data directory is put back", |_, to| {
             copy_dir(copy, to);
             Ok(())
@@ -317,7 +321,7 @@ impl Story {
 
     /// Replaces the member with a new one. The incarnation continues.
     pub(crate) fn replace_member(&mut self) {
-        let learner = Server::start_learner(&self.server);
+        let learner = TestEtcd::start_learner(&self.server);
         self.server.promote(&learner);
         let (id, _) = self.server.client().member_id_and_revision();
         let old = std::mem::replace(&mut self.server, learner);
@@ -336,10 +340,10 @@ impl Story {
     /// No new incarnation can be started after that.
     pub(crate) fn on_other_node(&mut self) {
         let (other, looks) = self.other.take().unwrap_or_else(|| {
-            let learner = Server::start_learner(&self.server);
+            let learner = TestEtcd::start_learner(&self.server);
             self.server.promote(&learner);
             std::fs::create_dir(self.dir.path().join("backups-of-other")).unwrap();
-            (learner, Looks::new())
+            (learner, ObservationLog::new())
         });
         let own = std::mem::replace(&mut self.server, other);
         let own_looks = std::mem::replace(&mut self.truth.looks, looks);
@@ -387,7 +391,7 @@ fn content_of(map: &Value) -> (String, String) {
     (text(&map["metadata"]["name"]), text(&map["data"]["is"]))
 }
 
-fn member_of(server: &Server) -> [String; 2] {
+fn member_of(server: &TestEtcd) -> [String; 2] {
     let members = server.etcdctl_ok(&["member", "list", "-w", "json"]);
     let members: Value = serde_json::from_str(&members).unwrap();
     let id = server.client().member_id_and_revision().0;

@@ -3,7 +3,7 @@
 //! An answer must be correct, report that the state is unknown, or state that it comes from another
 //! incarnation. Anything else is a fault.
 
-use super::{Story, content_of};
+use super::{ClusterScenario, content_of};
 use crate::incarnations::scenario::ground_truth::State;
 use crate::support::node::{text, told};
 use jiff::Timestamp;
@@ -11,7 +11,7 @@ use serde_json::Value;
 use std::process::Output;
 
 /// Phrases that indicate that an answer concerns another incarnation.
-const NAMES_ANOTHER_LIFE: [&str; 4] = [
+const OTHER_INCARNATION_PHRASES: [&str; 4] = [
     "reset or restored",
     "another cluster",
     "different cluster",
@@ -24,22 +24,24 @@ const REUSED_REVISION: &str =
     "this revision number was also used before etcd was reset or restored";
 
 /// The result of a query.
-pub(crate) struct Answer {
+pub(crate) struct QueryResult {
     command: String,
     /// `None` if the command reported that the state is unknown.
     pub state: Option<State>,
     said: String,
 }
 
-impl Answer {
-    fn is_of_another_life(&self) -> bool {
+impl QueryResult {
+    fn is_from_another_incarnation(&self) -> bool {
         let said = self.said.replace(EARLIER_POINT, "");
         let said = said.replace(REUSED_REVISION, "");
-        NAMES_ANOTHER_LIFE.iter().any(|words| said.contains(words))
+        OTHER_INCARNATION_PHRASES
+            .iter()
+            .any(|words| said.contains(words))
     }
 
     fn text(&self) -> String {
-        let Answer {
+        let QueryResult {
             command,
             state,
             said,
@@ -62,13 +64,13 @@ fn state_in(output: &Output) -> State {
     items.iter().map(content_of).collect()
 }
 
-impl Story {
+impl ClusterScenario {
     /// Gets all ConfigMaps as of `at`.
-    pub(crate) fn get_all(&self, at: Timestamp) -> Answer {
+    pub(crate) fn get_all(&self, at: Timestamp) -> QueryResult {
         let at = at.to_string();
         let args = ["get", "configmaps", "-n", "shop", "--at", &at, "-o", "json"];
         let output = self.program(&args).output().unwrap();
-        Answer {
+        QueryResult {
             command: ran(&args),
             state: output.status.success().then(|| state_in(&output)),
             said: String::from_utf8_lossy(&output.stderr).into_owned(),
@@ -76,7 +78,7 @@ impl Story {
     }
 
     /// Gets one ConfigMap as of `at`. The state is empty if it did not exist.
-    pub(crate) fn get_one(&self, name: &str, at: Timestamp) -> Answer {
+    pub(crate) fn get_one(&self, name: &str, at: Timestamp) -> QueryResult {
         let at = at.to_string();
         let args = [
             "get",
@@ -98,7 +100,7 @@ impl Story {
             }
             false => said.contains("did not exist then").then(State::new),
         };
-        Answer {
+        QueryResult {
             command: ran(&args),
             state,
             said,
@@ -106,7 +108,7 @@ impl Story {
     }
 
     /// Runs `restore latest` with `flags` and returns the restored state.
-    pub(crate) fn restored(&self, flags: &[&str]) -> Answer {
+    pub(crate) fn restored(&self, flags: &[&str]) -> QueryResult {
         let args = [&["restore", "latest"], flags].concat();
         let out = self.repository().with_file_name("restored.db");
         let _ = std::fs::remove_file(&out);
@@ -117,19 +119,19 @@ impl Story {
             let shown = self.program(&[&from[..], &[text(&out)]].concat()).output();
             state_in(&shown.unwrap())
         });
-        Answer {
+        QueryResult {
             command: ran(&args),
             state,
             said: told(&output),
         }
     }
 
-    fn judge(&mut self, answer: &Answer, right: &[State]) {
+    fn judge(&mut self, answer: &QueryResult, right: &[State]) {
         self.answers.push(answer.text());
         let Some(state) = &answer.state else {
             return;
         };
-        if !right.contains(state) && !answer.is_of_another_life() {
+        if !right.contains(state) && !answer.is_from_another_incarnation() {
             self.faults.push(answer.fault(&format!("{right:?}")));
         }
     }
@@ -185,7 +187,7 @@ impl Story {
     }
 
     /// Requires the correct state. Unlike the other checks, it does not accept "unknown".
-    pub(crate) fn must_know(&mut self, answer: &Answer, right: &State) {
+    pub(crate) fn must_know(&mut self, answer: &QueryResult, right: &State) {
         if answer.state.as_ref() != Some(right) {
             self.faults.push(answer.fault(&format!("{right:?}")));
         }

@@ -1,6 +1,6 @@
 //! Generates seeded random histories and shrinks those that lead to a wrong answer.
 
-use super::{DAY, HOUR, Story};
+use super::{ClusterScenario, DAY, HOUR};
 use std::path::PathBuf;
 
 /// A step of a history. It does nothing if a prerequisite, such as a backup, is missing.
@@ -14,12 +14,12 @@ pub(crate) enum Step {
     Later(i64),
     ReplaceMember,
     CopyDataDir,
-    NewLife(NewLife, u64),
+    NewLife(IncarnationStart, u64),
 }
 
 /// The way in which a new incarnation starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum NewLife {
+pub(crate) enum IncarnationStart {
     Emptied,
     Etcdutl,
     EtcdutlWithBump,
@@ -57,7 +57,7 @@ impl Random {
 }
 
 /// Generates the history for `seed`, starting incarnations only in the given ways.
-pub(crate) fn history(seed: u64, new_lives: &[NewLife]) -> Vec<Step> {
+pub(crate) fn history(seed: u64, new_lives: &[IncarnationStart]) -> Vec<Step> {
     let mut random = Random(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1);
     let mut steps = Vec::new();
     let lives = if new_lives.is_empty() { 1 } else { 3 };
@@ -85,7 +85,7 @@ pub(crate) fn history(seed: u64, new_lives: &[NewLife]) -> Vec<Step> {
 }
 
 struct Run {
-    story: Story,
+    story: ClusterScenario,
     backups: Vec<String>,
     copy: Option<PathBuf>,
     /// A replacement member is configured to join an existing cluster, so it cannot start empty.
@@ -108,26 +108,28 @@ impl Run {
                 self.is_replaced = true;
             }
             Step::CopyDataDir => self.copy = Some(story.copy_data_dir()),
-            Step::NewLife(kind, which) => self.begin_life(kind, which),
+            Step::NewLife(kind, which) => self.begin_incarnation(kind, which),
         }
     }
 
-    fn begin_life(&mut self, kind: NewLife, which: u64) {
+    fn begin_incarnation(&mut self, kind: IncarnationStart, which: u64) {
         let story = &mut self.story;
         let which = which as usize % self.backups.len().max(1);
         let backup = self.backups.get(which);
         match (kind, backup, self.copy.take()) {
-            (NewLife::Emptied, ..) if !self.is_replaced => story.empty_etcd(),
-            (NewLife::CopyPutBack, _, Some(copy)) => story.put_copy_back(&copy),
-            (NewLife::Etcdutl, Some(backup), _) => story.restore_with_etcdutl(backup, None),
-            (NewLife::EtcdutlWithBump, Some(backup), _) => {
+            (IncarnationStart::Emptied, ..) if !self.is_replaced => story.empty_etcd(),
+            (IncarnationStart::CopyPutBack, _, Some(copy)) => story.revert_data_dir(&copy),
+            (IncarnationStart::Etcdutl, Some(backup), _) => {
+                story.restore_with_etcdutl(backup, None)
+            }
+            (IncarnationStart::EtcdutlWithBump, Some(backup), _) => {
                 story.restore_with_etcdutl(backup, Some(1000));
             }
-            (NewLife::Lifeboat, Some(backup), _) => {
+            (IncarnationStart::Lifeboat, Some(backup), _) => {
                 story.restore_with_lifeboat(&[backup, "--bump-revision", "auto"]);
             }
-            (NewLife::LifeboatToTime, Some(_), _) => {
-                let times = story.truth.looks();
+            (IncarnationStart::LifeboatToTime, Some(_), _) => {
+                let times = story.truth.observation_times();
                 let time = times[which % times.len()].to_string();
                 story.restore_with_lifeboat(&["latest", "--to", &time, "--bump-revision=auto"]);
             }
@@ -136,13 +138,13 @@ impl Run {
     }
 }
 
-fn ask(story: &mut Story, question: Question) {
-    let times = story.truth.looks();
+fn ask(story: &mut ClusterScenario, question: Question) {
+    let times = story.truth.observation_times();
     match question {
         Question::Get => times.into_iter().for_each(|at| story.ask_get(at)),
         Question::RestoreTo => times.into_iter().for_each(|at| story.ask_restore_to(at)),
         Question::RestoreToRevision => {
-            let revisions = story.truth.looked_revisions().into_iter();
+            let revisions = story.truth.observed_revisions().into_iter();
             revisions.for_each(|revision| story.ask_restore_to_revision(revision));
         }
         Question::RestoreLatest if times.is_empty() => {}
@@ -153,7 +155,7 @@ fn ask(story: &mut Story, question: Question) {
 /// Runs the steps and then the queries. Returns a report if any answer was wrong.
 pub(crate) fn wrong_answers(steps: &[Step], questions: &[Question]) -> Option<String> {
     let mut run = Run {
-        story: Story::begin()?,
+        story: ClusterScenario::begin()?,
         backups: Vec::new(),
         copy: None,
         is_replaced: false,
@@ -169,7 +171,7 @@ pub(crate) fn wrong_answers(steps: &[Step], questions: &[Question]) -> Option<St
 }
 
 /// Like [`wrong_answers`], but shrinks the history to the steps that the failure needs.
-pub(crate) fn smallest(mut steps: Vec<Step>, question: Question) -> Option<String> {
+pub(crate) fn shrink_failure(mut steps: Vec<Step>, question: Question) -> Option<String> {
     let mut wrong = wrong_answers(&steps, &[question])?;
     for size in [8, 4, 2, 1, 1] {
         let mut end = steps.len();

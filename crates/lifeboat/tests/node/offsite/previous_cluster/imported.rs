@@ -1,10 +1,10 @@
 //! Tests that a node never treats a backup that it did not take as its own.
 
-use crate::offsite::fixture::{HOUR, Stage};
+use crate::offsite::fixture::{HOUR, OffsiteFixture};
 use crate::support::node::{backup_command, list, names, text, told, wait_until};
-use disk::progress::Silent;
-use policy::metadata::Record;
-use repository::transfer::take;
+use disk::progress::NoopMonitor;
+use policy::metadata::BackupMetadata;
+use repository::transfer::receive_backup;
 use serde_json::Value;
 use std::path::Path;
 use std::process::Command;
@@ -20,7 +20,7 @@ fn copy_by_hand(backup: &Path, to: &Path) {
 /// Leaves the metadata as the previous release writes it.
 fn remove_repository_id(backup: &Path) {
     let path = backup.join("backup.json");
-    let mut record = Record::from_json(&std::fs::read(&path).unwrap()).unwrap();
+    let mut record = BackupMetadata::from_json(&std::fs::read(&path).unwrap()).unwrap();
     record.repository_id = None;
     std::fs::write(path, record.to_json().unwrap()).unwrap();
 }
@@ -32,7 +32,7 @@ fn provenance(repository: &Path, name: &str) -> Value {
 
 /// Staging and production have the same node name and cluster ID, and production has more and
 /// newer backups. Returns the only backup of staging, and the newest one of production.
-fn staging_and_production(stage: &mut Stage) -> (String, String) {
+fn staging_and_production(stage: &mut OffsiteFixture) -> (String, String) {
     stage.write(3);
     let staging = stage.back_up();
     std::fs::rename(stage.path("backups"), stage.path("staging")).unwrap();
@@ -55,7 +55,7 @@ fn staging_and_production(stage: &mut Stage) -> (String, String) {
     (staging, production)
 }
 
-fn uploaded(stage: &Stage) -> Vec<String> {
+fn uploaded(stage: &OffsiteFixture) -> Vec<String> {
     let listed = stage.run(&["offsite", "list", &stage.url(), "--output", "json"]);
     let listed: Vec<Value> = serde_json::from_slice(&listed.stdout).unwrap();
     let names = listed.iter().map(|line| line["name"].as_str().unwrap());
@@ -64,7 +64,7 @@ fn uploaded(stage: &Stage) -> Vec<String> {
 
 #[test]
 fn a_backup_of_another_node_is_not_sent_on_however_it_arrived() {
-    let Some(mut stage) = Stage::set() else {
+    let Some(mut stage) = OffsiteFixture::new() else {
         return;
     };
     let (staging, production) = staging_and_production(&mut stage);
@@ -83,8 +83,8 @@ fn a_backup_of_another_node_is_not_sent_on_however_it_arrived() {
     let by_hand = || copy_by_hand(&original, &backups);
     let export = || {
         let sent = send("production", &[]).stdout;
-        let arrived = take(&sent[..], &backups, &Silent).unwrap();
-        assert!(arrived.prove(&Silent).unwrap().1.ok);
+        let arrived = receive_backup(&sent[..], &backups, &NoopMonitor).unwrap();
+        assert!(arrived.verify_and_publish(&NoopMonitor).unwrap().1.ok);
     };
     let export_older = || {
         remove_repository_id(&original);
@@ -143,8 +143,8 @@ fn a_backup_of_another_node_is_not_sent_on_however_it_arrived() {
 }
 
 #[test]
-fn an_imported_backup_is_not_the_newest_one_of_the_server_and_displaces_no_local_one() {
-    let Some(mut stage) = Stage::set() else {
+fn imported_backup_is_not_reported_as_newest_or_preferred_to_local() {
+    let Some(mut stage) = OffsiteFixture::new() else {
         return;
     };
     let (staging, production) = staging_and_production(&mut stage);
@@ -174,7 +174,7 @@ fn an_imported_backup_is_not_the_newest_one_of_the_server_and_displaces_no_local
     });
     assert_eq!(keys, 3.0);
     agent.terminate();
-    stage.server.start_again(&stage.binaries);
+    stage.server.restart(&stage.binaries);
 
     // The imported backups are newer than the first local one, but are the ones to expire.
     std::fs::remove_dir_all(backups.join(&staging)).unwrap();
@@ -200,12 +200,12 @@ fn an_imported_backup_is_not_the_newest_one_of_the_server_and_displaces_no_local
 }
 
 #[test]
-fn backups_of_an_older_version_remain_local_after_an_upgrade_and_a_new_node_name() {
-    let Some(mut stage) = Stage::set() else {
+fn old_backups_remain_local_after_upgrade_and_node_rename() {
+    let Some(mut stage) = OffsiteFixture::new() else {
         return;
     };
     let backups = stage.path("backups");
-    let back_up_as = |stage: &mut Stage, node: &str, dir: &Path| {
+    let back_up_as = |stage: &mut OffsiteFixture, node: &str, dir: &Path| {
         stage.clock.move_by(HOUR);
         let made = stage.output_of(backup_command(&stage.server, dir, &["--node-name", node]));
         assert!(made.status.success(), "{}", told(&made));
@@ -231,7 +231,7 @@ fn backups_of_an_older_version_remain_local_after_an_upgrade_and_a_new_node_name
 
 #[test]
 fn a_collection_of_exports_keeps_its_newest_and_a_lost_id_can_be_restored() {
-    let Some(stage) = Stage::set() else {
+    let Some(stage) = OffsiteFixture::new() else {
         return;
     };
     let (backups, exports) = (stage.path("backups"), stage.path("exports"));

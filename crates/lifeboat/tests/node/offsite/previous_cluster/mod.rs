@@ -3,12 +3,12 @@
 
 mod imported;
 
-use crate::offsite::fixture::{HOUR, Stage};
+use crate::offsite::fixture::{HOUR, OffsiteFixture};
 use crate::support::node;
 use crate::support::node::{fill_with_noise, names, text, told};
 use serde_json::Value;
 use std::process::Command;
-use test_support::etcd_server::{Options, Prepared, Server};
+use test_support::etcd_server::{PreparedMember, TestEtcd, TestEtcdOptions};
 
 const DAY: i64 = 24 * HOUR;
 /// Part of both questions that ask the user to choose between two clusters.
@@ -16,8 +16,8 @@ const QUESTION: &str = "do you want";
 const SENT: &str = "also uploaded";
 
 #[test]
-fn the_last_copy_of_a_lost_cluster_is_the_latest_for_a_day_and_stays_for_a_year() {
-    let Some(mut stage) = Stage::set() else {
+fn lost_cluster_is_latest_for_a_day_and_retained_for_a_year() {
+    let Some(mut stage) = OffsiteFixture::new() else {
         return;
     };
     let last = stage.lose_a_cluster();
@@ -72,8 +72,8 @@ fn the_last_copy_of_a_lost_cluster_is_the_latest_for_a_day_and_stays_for_a_year(
 }
 
 #[test]
-fn a_failure_with_the_copy_of_a_lost_cluster_is_a_warning_and_the_next_run_makes_it() {
-    let Some(mut stage) = Stage::set() else {
+fn failed_upload_of_lost_cluster_warns_and_is_retried() {
+    let Some(mut stage) = OffsiteFixture::new() else {
         return;
     };
     let last = stage.lose_a_cluster();
@@ -97,8 +97,8 @@ fn a_failure_with_the_copy_of_a_lost_cluster_is_a_warning_and_the_next_run_makes
 }
 
 #[test]
-fn a_backup_server_keeps_the_last_copy_of_a_lost_cluster_too() {
-    let Some(mut stage) = Stage::set() else {
+fn server_uploads_the_last_backup_of_a_lost_cluster() {
+    let Some(mut stage) = OffsiteFixture::new() else {
         return;
     };
     fill_with_noise(&stage.server, 1);
@@ -122,10 +122,10 @@ fn a_backup_server_keeps_the_last_copy_of_a_lost_cluster_too() {
 
 #[test]
 fn of_three_clusters_on_one_node_the_one_that_ran_until_now_is_the_latest() {
-    let Some(mut stage) = Stage::set() else {
+    let Some(mut stage) = OffsiteFixture::new() else {
         return;
     };
-    let lose_all = |stage: &mut Stage| {
+    let lose_all = |stage: &mut OffsiteFixture| {
         stage.build_again();
         std::fs::remove_dir_all(stage.path("backups")).unwrap();
         stage.clock.move_by(HOUR);
@@ -152,11 +152,11 @@ fn of_three_clusters_on_one_node_the_one_that_ran_until_now_is_the_latest() {
 }
 
 #[test]
-fn an_old_copy_that_comes_back_among_newer_backups_is_not_the_latest_one() {
-    let Some(mut stage) = Stage::set() else {
+fn downloaded_old_backup_sorts_after_newer_local_ones() {
+    let Some(mut stage) = OffsiteFixture::new() else {
         return;
     };
-    let make = |stage: &mut Stage, count| {
+    let make = |stage: &mut OffsiteFixture, count| {
         let made = (0..count).map(|_| {
             stage.clock.move_by(HOUR);
             stage.write(1);
@@ -180,8 +180,8 @@ fn an_old_copy_that_comes_back_among_newer_backups_is_not_the_latest_one() {
 }
 
 #[test]
-fn what_somebody_has_fetched_to_look_at_it_is_not_sent_as_a_former_cluster() {
-    let Some(mut stage) = Stage::set() else {
+fn downloaded_backup_is_not_uploaded_as_a_previous_cluster() {
+    let Some(mut stage) = OffsiteFixture::new() else {
         return;
     };
     let of_others = stage.lose_a_cluster();
@@ -200,8 +200,8 @@ fn what_somebody_has_fetched_to_look_at_it_is_not_sent_as_a_former_cluster() {
 }
 
 #[test]
-fn a_new_disk_for_the_backups_makes_nobody_choose_between_two_clusters() {
-    let Some(mut stage) = Stage::set() else {
+fn new_backup_disk_is_not_treated_as_a_new_cluster() {
+    let Some(mut stage) = OffsiteFixture::new() else {
         return;
     };
     stage.write(3);
@@ -218,8 +218,8 @@ fn a_new_disk_for_the_backups_makes_nobody_choose_between_two_clusters() {
 }
 
 #[test]
-fn a_clock_that_was_wrong_for_a_while_does_not_make_the_latest_copy_an_old_one() {
-    let Some(mut stage) = Stage::set() else {
+fn temporarily_wrong_clock_does_not_make_latest_stale() {
+    let Some(mut stage) = OffsiteFixture::new() else {
         return;
     };
     stage.write(3);
@@ -242,8 +242,8 @@ fn a_clock_that_was_wrong_for_a_while_does_not_make_the_latest_copy_an_old_one()
 }
 
 #[test]
-fn two_clusters_with_the_same_names_in_one_place_are_noticed_and_not_confused() {
-    let Some(mut stage) = Stage::set() else {
+fn identical_clusters_sharing_a_destination_are_distinguished() {
+    let Some(mut stage) = OffsiteFixture::new() else {
         return;
     };
     // Another site was built from the same image, so its etcd has the same addresses and IDs.
@@ -282,8 +282,8 @@ fn two_clusters_with_the_same_names_in_one_place_are_noticed_and_not_confused() 
 }
 
 #[test]
-fn who_comes_after_the_weekend_learns_of_the_cluster_that_was_lost_before_it() {
-    let Some(mut stage) = Stage::set() else {
+fn fetch_latest_mentions_a_recently_lost_cluster() {
+    let Some(mut stage) = OffsiteFixture::new() else {
         return;
     };
     let last = stage.lose_a_cluster();
@@ -300,8 +300,8 @@ fn who_comes_after_the_weekend_learns_of_the_cluster_that_was_lost_before_it() {
 }
 
 #[test]
-fn a_server_that_was_set_back_as_a_whole_does_not_hide_its_newer_copies() {
-    let Some(mut stage) = Stage::set() else {
+fn reverted_vm_does_not_hide_its_newer_offsite_backups() {
+    let Some(mut stage) = OffsiteFixture::new() else {
         return;
     };
     stage.write(3);
@@ -314,7 +314,7 @@ fn a_server_that_was_set_back_as_a_whole_does_not_hide_its_newer_copies() {
         let copied = Command::new("cp").arg("-a").args([dir, other]).status();
         assert!(copied.unwrap().success());
     }
-    stage.server.start_again(&stage.binaries);
+    stage.server.restart(&stage.binaries);
     stage.clock.move_by(3 * DAY);
     stage.write(30);
     let lost = stage.back_up();
@@ -330,22 +330,22 @@ fn a_server_that_was_set_back_as_a_whole_does_not_hide_its_newer_copies() {
 }
 
 #[test]
-fn after_a_restore_latest_is_a_copy_of_the_restored_cluster_though_it_has_another_id() {
-    let Some(mut stage) = Stage::set() else {
+fn latest_follows_a_restored_cluster_with_a_new_id() {
+    let Some(mut stage) = OffsiteFixture::new() else {
         return;
     };
     stage.create_cluster("first", "2026-05-03T10:00:00Z");
     stage.write(3);
     let before = stage.back_up();
     stage.copy();
-    let member = Prepared::new(&stage.binaries);
+    let member = PreparedMember::new(&stage.binaries);
     let (backup, data_dir) = (stage.path("backups").join(&before), member.data_dir());
     let flags = member.flags();
     let mut restore = vec!["restore", text(&backup), "--data-dir", text(&data_dir)];
     restore.extend(["--bump-revision", "auto"]);
     restore.extend(flags.iter().map(String::as_str));
     stage.run(&restore);
-    stage.server = Prepared::start(vec![member]).remove(0);
+    stage.server = PreparedMember::start(vec![member]).remove(0);
     for pause in [HOUR, 2 * DAY] {
         stage.clock.move_by(pause);
         stage.write(1);
@@ -388,8 +388,8 @@ fn after_a_restore_latest_is_a_copy_of_the_restored_cluster_though_it_has_anothe
 }
 
 #[test]
-fn a_lost_cluster_is_not_forgotten_because_the_next_one_has_passed_its_revision() {
-    let Some(mut stage) = Stage::set() else {
+fn lost_cluster_is_retained_after_its_revision_is_passed() {
+    let Some(mut stage) = OffsiteFixture::new() else {
         return;
     };
     stage.write(30);
@@ -423,12 +423,12 @@ fn a_lost_cluster_is_not_forgotten_because_the_next_one_has_passed_its_revision(
 }
 
 #[test]
-fn of_a_lost_cluster_the_last_copy_that_comes_back_stays() {
-    let Some(mut stage) = Stage::set() else {
+fn last_restorable_backup_of_a_lost_cluster_is_retained() {
+    let Some(mut stage) = OffsiteFixture::new() else {
         return;
     };
     let (mut made, mut before) = (Vec::new(), Vec::new());
-    let packs = |stage: &Stage| {
+    let packs = |stage: &OffsiteFixture| {
         let mut find = Command::new("find");
         find.arg(stage.path("store"))
             .args(["-path", "*/data/*.age"]);
@@ -460,8 +460,8 @@ fn of_a_lost_cluster_the_last_copy_that_comes_back_stays() {
 }
 
 #[test]
-fn a_damaged_last_manifest_does_not_let_the_empty_cluster_after_it_win() {
-    let Some(mut stage) = Stage::set() else {
+fn corrupt_last_manifest_does_not_make_the_empty_cluster_latest() {
+    let Some(mut stage) = OffsiteFixture::new() else {
         return;
     };
     let made = [30, 1].map(|keys| {
@@ -489,7 +489,7 @@ fn a_damaged_last_manifest_does_not_let_the_empty_cluster_after_it_win() {
 #[test]
 fn a_cleanup_soon_after_a_new_key_or_disk_is_not_taken_for_a_loss() {
     for lost in ["backups/.offsite", "backups"] {
-        let Some(mut stage) = Stage::set() else {
+        let Some(mut stage) = OffsiteFixture::new() else {
             return;
         };
         // Without the namespace, nothing shows that the cluster outlived its local backups.
@@ -512,13 +512,13 @@ fn a_cleanup_soon_after_a_new_key_or_disk_is_not_taken_for_a_loss() {
 }
 
 #[test]
-fn the_copy_of_a_later_cluster_does_not_have_what_a_member_without_a_quorum_has_missed() {
-    let Some(mut stage) = Stage::set() else {
+fn quorum_warning_does_not_suggest_a_later_cluster() {
+    let Some(mut stage) = OffsiteFixture::new() else {
         return;
     };
-    let mut members = Server::start_cluster(&stage.binaries, &Options::default(), 3);
+    let mut members = TestEtcd::start_cluster(&stage.binaries, &TestEtcdOptions::default(), 3);
     stage.server = members.remove(0);
-    let back_up = |stage: &Stage, node: &str| {
+    let back_up = |stage: &OffsiteFixture, node: &str| {
         let backups = stage.path("backups");
         let backup = node::backup_command(&stage.server, &backups, &["--node-name", node]);
         assert!(stage.output_of(backup).status.success());
@@ -526,11 +526,11 @@ fn the_copy_of_a_later_cluster_does_not_have_what_a_member_without_a_quorum_has_
         names(&backups, "backup").remove(0)
     };
     stage.create_cluster("first", "2026-05-03T10:00:00Z");
-    members.iter_mut().for_each(Server::crash);
+    members.iter_mut().for_each(TestEtcd::crash);
     let alone = back_up(&stage, "a");
     stage.clock.move_by(HOUR);
     std::fs::remove_dir_all(stage.path("backups")).unwrap();
-    Server::build_again(members.iter_mut().chain([&mut stage.server]).collect());
+    TestEtcd::rebuild_cluster(members.iter_mut().chain([&mut stage.server]).collect());
     stage.create_cluster("second", "2026-06-12T10:00:00Z");
     stage.write(30);
     back_up(&stage, "b");
@@ -540,8 +540,8 @@ fn the_copy_of_a_later_cluster_does_not_have_what_a_member_without_a_quorum_has_
 }
 
 #[test]
-fn the_last_copy_of_a_lost_cluster_is_sent_again_each_time_that_the_store_loses_it() {
-    let Some(mut stage) = Stage::set() else {
+fn lost_cluster_is_uploaded_again_whenever_the_store_loses_it() {
+    let Some(mut stage) = OffsiteFixture::new() else {
         return;
     };
     let last = stage.lose_a_cluster();

@@ -3,14 +3,14 @@
 use crate::server::etcd_alerts::FAILURE_CODES;
 use crate::server::etcd_alerts::prometheus::{Config, Prometheus, require_mixin};
 use crate::support::kubeadm::steps::newest_is_proven;
-use crate::support::kubeadm::{Nodes, REPOSITORY, wait_until};
+use crate::support::kubeadm::{KubeadmFixture, REPOSITORY, wait_until};
 use crate::support::node::told;
 use jiff::{SignedDuration, Timestamp};
 use repository::change_log::ChangeLog;
 use repository::directory::Repository;
 use std::path::Path;
 use std::time::{Duration, Instant};
-use test_support::real_nodes::Filesystem;
+use test_support::real_nodes::NodeFilesystem;
 
 const MINUTES: &str = "LIFEBOAT_TEST_MINUTES";
 const NODES: [&str; 3] = ["node1", "node2", "node3"];
@@ -25,7 +25,7 @@ fn a_default_installation_makes_verified_backups_and_fires_no_etcd_alert() {
     let Some(mixin) = require_mixin() else {
         return;
     };
-    let Some(nodes) = Nodes::start(NODES.len(), Filesystem::Ext4) else {
+    let Some(nodes) = KubeadmFixture::start(NODES.len(), NodeFilesystem::Ext4) else {
         return;
     };
     let pki = nodes.node("node1").root().join("etc/kubernetes/pki/etcd");
@@ -79,7 +79,7 @@ fn a_default_installation_makes_verified_backups_and_fires_no_etcd_alert() {
 }
 
 /// Runs `kubectl lifeboat` and returns its output.
-fn run(nodes: &Nodes, args: &[&str]) -> String {
+fn run(nodes: &KubeadmFixture, args: &[&str]) -> String {
     let plugin = nodes.cluster.dir().join("kubectl-lifeboat");
     if !plugin.exists() {
         std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_etcd-lifeboat"), &plugin).unwrap();
@@ -90,7 +90,7 @@ fn run(nodes: &Nodes, args: &[&str]) -> String {
     told(&output)
 }
 
-fn delete_and_restore_an_object(nodes: &Nodes, round: u32) {
+fn delete_and_restore_an_object(nodes: &KubeadmFixture, round: u32) {
     let name = format!("round-{round}");
     let object = format!("configmap/{name}");
     nodes.kubectl_ok(&["create", "configmap", &name, "--from-literal=key=value"]);
@@ -101,16 +101,16 @@ fn delete_and_restore_an_object(nodes: &Nodes, round: u32) {
     assert_eq!(nodes.get(&[&object]).unwrap()["data"]["key"], "value");
 }
 
-fn assert_backup_is_recent(nodes: &Nodes, node: &str) {
+fn assert_backup_is_recent(nodes: &KubeadmFixture, node: &str) {
     let record = newest_is_proven(nodes, node);
     let finished_at: Timestamp = record["finished_at"].as_str().unwrap().parse().unwrap();
     assert!(finished_at > Timestamp::now() - MAX_AGE, "{node}: {record}");
 }
 
-fn assert_change_log_is_complete(nodes: &Nodes, node: &str, at_least_until: Timestamp) {
+fn assert_change_log_is_complete(nodes: &KubeadmFixture, node: &str, at_least_until: Timestamp) {
     let path = nodes.node(node).root().join(&REPOSITORY[1..]);
-    let log = ChangeLog::of(&Repository::open(&path).unwrap());
-    let reach = wait_until("the change log", || log.reach().ok()?);
+    let log = ChangeLog::for_repository(&Repository::open(&path).unwrap());
+    let reach = wait_until("the change log", || log.coverage().ok()?);
     assert_eq!(reach.gaps, 0, "{node}: {reach:?}");
     assert!(reach.until > at_least_until, "{node}: {reach:?}");
 }

@@ -4,8 +4,8 @@ mod kubeadm;
 mod prometheus;
 
 use crate::support::node::{
-    Agent, backup_command, backup_once, fill_with_noise, lifeboat, signal, text, told,
-    wait_for_first_mib, wait_until,
+    BackupServerProcess, backup_command, backup_once, fill_with_noise, lifeboat, signal, text,
+    told, wait_for_first_mib, wait_until,
 };
 use prometheus::{Config, Prometheus, require_mixin};
 use rstest::rstest;
@@ -15,8 +15,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
-use test_support::etcd_binaries::{Version, require, require_usual};
-use test_support::etcd_server::{Options, Server};
+use test_support::etcd_binaries::{EtcdMinorVersion, require, require_default};
+use test_support::etcd_server::{TestEtcd, TestEtcdOptions};
 
 const FAILED_REQUESTS: &str = "etcdHighNumberOfFailedGRPCRequests";
 /// The codes that this alert counts.
@@ -38,23 +38,23 @@ fn documented_override(dir: &Path) -> PathBuf {
     path
 }
 
-fn wait_for_backups(agent: &Agent, count: usize) {
+fn wait_for_backups(agent: &BackupServerProcess, count: usize) {
     wait_until("more backups", || {
         (agent.log().matches("backup completed").count() >= count).then_some(())
     });
 }
 
 #[test]
-fn only_the_file_source_triggers_an_alert_and_the_documented_override_silences_it() {
-    let (Some(binaries), Some(mixin)) = (require_usual(), require_mixin()) else {
+fn only_the_file_source_alerts_and_the_override_silences_it() {
+    let (Some(binaries), Some(mixin)) = (require_default(), require_mixin()) else {
         return;
     };
-    let options = Options {
+    let options = TestEtcdOptions {
         tls: true,
         flags: vec!["--metrics=extensive".into()],
-        ..Options::default()
+        ..TestEtcdOptions::default()
     };
-    let server = Server::start_with(&binaries, &options);
+    let server = TestEtcd::start_with(&binaries, &options);
     fill_with_noise(&server, 8);
     let dir = TempDir::new().unwrap();
     let pki = server.pki.clone().unwrap();
@@ -74,7 +74,7 @@ fn only_the_file_source_triggers_an_alert_and_the_documented_override_silences_i
     let flags = [&member[..], &["--schedule", "@every 1s"]].concat();
     // Restarts are part of normal operation. The log continues in the same file.
     for start in 1..=2 {
-        let mut agent = Agent::start(&server, &repository, &flags);
+        let mut agent = BackupServerProcess::start(&server, &repository, &flags);
         let before = agent.log().matches("backup completed").count();
         wait_for_backups(&agent, before + 2);
         for round in 0..2 {
@@ -126,7 +126,7 @@ fn only_the_file_source_triggers_an_alert_and_the_documented_override_silences_i
 }
 
 /// The member's counters of finished requests that contain `label` and are not zero.
-fn handled(server: &Server, label: &str) -> Vec<String> {
+fn handled(server: &TestEtcd, label: &str) -> Vec<String> {
     let mut socket = TcpStream::connect(server.endpoint.replace("http://", "")).unwrap();
     // HTTP/1.1 would split the response into chunks, also in the middle of a line.
     socket.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").unwrap();
@@ -139,7 +139,7 @@ fn handled(server: &Server, label: &str) -> Vec<String> {
     counted.map(String::from).collect()
 }
 
-fn assert_snapshot_counts_as_successful(server: &Server) {
+fn assert_snapshot_counts_as_successful(server: &TestEtcd) {
     let counted = wait_until("the end of the stream", || {
         handled(server, r#"grpc_method="Snapshot""#).pop()
     });
@@ -148,12 +148,18 @@ fn assert_snapshot_counts_as_successful(server: &Server) {
 
 #[rstest]
 fn a_snapshot_that_cannot_be_written_is_not_a_failed_request(
-    #[values(Version(3, 4), Version(3, 5), Version(3, 6), Version(3, 7))] version: Version,
+    #[values(
+        EtcdMinorVersion(3, 4),
+        EtcdMinorVersion(3, 5),
+        EtcdMinorVersion(3, 6),
+        EtcdMinorVersion(3, 7)
+    )]
+    version: EtcdMinorVersion,
 ) {
     let Some(binaries) = require(version) else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     fill_with_noise(&server, 16);
     // On XFS and btrfs, the file is preallocated, which would fail before the stream begins.
     let dir = TempDir::new_in("/dev/shm").unwrap();
@@ -170,11 +176,11 @@ fn a_snapshot_that_cannot_be_written_is_not_a_failed_request(
 }
 
 #[test]
-fn a_backup_that_is_stopped_in_the_middle_of_the_stream_is_not_a_failed_request() {
-    let Some(binaries) = require_usual() else {
+fn backup_stopped_mid_stream_is_not_a_failed_request() {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     fill_with_noise(&server, 16);
     let dir = TempDir::new().unwrap();
     let mut backup = backup_command(&server, dir.path(), &[]);
@@ -191,22 +197,22 @@ fn a_backup_that_is_stopped_in_the_middle_of_the_stream_is_not_a_failed_request(
 
 #[test]
 fn a_server_sends_a_learner_no_request_that_it_refuses() {
-    let Some(binaries) = require_usual() else {
+    let Some(binaries) = require_default() else {
         return;
     };
-    let server = Server::start(&binaries);
+    let server = TestEtcd::start(&binaries);
     let dir = TempDir::new().unwrap();
     let repository = dir.path().join("backups");
     // A replaced member finds the backups of its predecessor on the node.
     assert!(backup_once(&server, &repository, &[]).status.success());
-    let learner = Server::start_learner(&server);
+    let learner = TestEtcd::start_learner(&server);
     let failed = || {
         let codes = FAILURE_CODES.split('|');
         let counters = codes.flat_map(|code| handled(&learner, &format!("grpc_code=\"{code}\"")));
         counters.collect::<Vec<_>>()
     };
     let before = failed();
-    let agent = Agent::start(&learner, &repository, &["--schedule", "@every 1s"]);
+    let agent = BackupServerProcess::start(&learner, &repository, &["--schedule", "@every 1s"]);
     wait_until("three refused backups", || {
         (agent.log().matches("is a learner").count() >= 3).then_some(())
     });

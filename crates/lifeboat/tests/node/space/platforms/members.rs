@@ -3,15 +3,15 @@
 
 use crate::support::node::{list, text, told, wait_until};
 use crate::support::platform_node::{Node, own_network};
-use etcd_client::{Connection, MemberClient};
+use etcd_client::{ConnectionConfig, MemberClient};
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use tempfile::TempDir;
-use test_support::etcd_binaries::{Version, require};
-use test_support::etcd_server::{Options, Prepared};
-use test_support::node_trees::Kind;
-use test_support::pki::{CertificateAuthority, Pki, Subject};
+use test_support::etcd_binaries::{EtcdMinorVersion, require};
+use test_support::etcd_server::{PreparedMember, TestEtcdOptions};
+use test_support::node_trees::NodeTreeKind;
+use test_support::pki::{CertificateAuthority, CertificateSubject, Pki};
 use test_support::private_network::PrivateNetwork;
 
 const QUOTA_BYTES: usize = 8 << 20;
@@ -27,12 +27,12 @@ fn run(mut command: Command, args: &[&str]) {
 }
 
 /// k3s-io/k3s: `pkg/etcd/etcd.go`; k0sproject/k0s: `pkg/component/controller/etcd.go`.
-fn listeners(kind: Kind, address: &str, metrics_urls: &str) -> Vec<String> {
+fn listeners(kind: NodeTreeKind, address: &str, metrics_urls: &str) -> Vec<String> {
     let mut flags = vec![
         format!("--listen-peer-urls=http://{address}:2380"),
         format!("--initial-advertise-peer-urls=http://{address}:2380"),
     ];
-    if kind != Kind::K0s {
+    if kind != NodeTreeKind::K0s {
         flags.extend([
             format!("--listen-client-urls=https://127.0.0.1:2379,https://{address}:2379"),
             format!("--advertise-client-urls=https://{address}:2379"),
@@ -45,18 +45,18 @@ fn listeners(kind: Kind, address: &str, metrics_urls: &str) -> Vec<String> {
 
 impl Cluster {
     /// Starts etcd 3.5, which reports its quota only in its metrics, and fills it.
-    fn full(kind: Kind, exposes_metrics: bool) -> Option<Cluster> {
-        let binaries = require(Version(3, 5))?;
+    fn full(kind: NodeTreeKind, exposes_metrics: bool) -> Option<Cluster> {
+        let binaries = require(EtcdMinorVersion(3, 5))?;
         let router = own_network()?;
         router.enter();
         std::fs::write("/proc/sys/net/ipv4/ip_forward", "1").unwrap();
         let addresses = [1, 2, 3].map(|number| format!("10.0.{number}.2"));
         let certificates = TempDir::new().unwrap();
         let authority = CertificateAuthority::new();
-        let pki = Pki::by(&authority, certificates.path());
-        if kind != Kind::K0s {
+        let pki = Pki::signed_by(&authority, certificates.path());
+        if kind != NodeTreeKind::K0s {
             let [one, two, three] = addresses.each_ref().map(String::as_str);
-            let (cert, key) = authority.issue(Subject {
+            let (cert, key) = authority.issue(CertificateSubject {
                 name: "etcd-server",
                 organization: None,
                 hosts: &["127.0.0.1", one, two, three],
@@ -79,15 +79,15 @@ impl Cluster {
             );
             let mut flags = listeners(kind, address, &metrics_urls(address));
             flags.push(format!("--quota-backend-bytes={QUOTA_BYTES}"));
-            let options = Options {
+            let options = TestEtcdOptions {
                 tls: true,
                 flags,
                 data_dir: Some(kind.data_dir()),
                 network: Some(network.clone()),
                 pki: Some(pki.clone()),
-                ..Options::default()
+                ..TestEtcdOptions::default()
             };
-            let member = Prepared::with(&binaries, &options);
+            let member = PreparedMember::with(&binaries, &options);
             peers.push(format!("{}=http://{address}:2380", member.name()));
             members.push(member);
             networks.push(network);
@@ -96,7 +96,7 @@ impl Cluster {
             member.flag(&format!("--initial-cluster={}", peers.join(",")));
         }
         let mut nodes = Vec::new();
-        for ((server, network), address) in Prepared::start(members)
+        for ((server, network), address) in PreparedMember::start(members)
             .into_iter()
             .zip(networks)
             .zip(&addresses)
@@ -114,7 +114,7 @@ impl Cluster {
         let client = nodes[0].server.client();
         let is_refused = |number: usize| {
             if number.is_multiple_of(8) {
-                client.write_batch();
+                client.force_commit();
             }
             !client.put_unless_full(b"key", &vec![0; 100_000])
         };
@@ -170,8 +170,8 @@ fn name(node: &Node) -> &str {
 }
 
 #[test]
-fn on_k3s_the_local_metrics_port_is_used_and_the_other_members_are_named_as_unmonitored() {
-    let Some(cluster) = Cluster::full(Kind::K3s, false) else {
+fn k3s_uses_local_metrics_and_reports_unmonitored_members() {
+    let Some(cluster) = Cluster::full(NodeTreeKind::K3s, false) else {
         return;
     };
     let local = &cluster.nodes[0];
@@ -204,7 +204,7 @@ fn on_k3s_the_local_metrics_port_is_used_and_the_other_members_are_named_as_unmo
         .build()
         .unwrap();
     let pki = local.server.pki.clone().unwrap();
-    let connection = Connection {
+    let connection = ConnectionConfig {
         endpoint: local.server.endpoint.clone(),
         ca_file: Some(pki.ca),
         cert_file: Some(pki.client_cert),
@@ -233,8 +233,8 @@ fn on_k3s_the_local_metrics_port_is_used_and_the_other_members_are_named_as_unmo
 }
 
 #[test]
-fn on_rke2_members_that_restart_are_waited_for_and_exposed_metrics_are_used() {
-    let Some(mut cluster) = Cluster::full(Kind::Rke2, true) else {
+fn rke2_waits_for_restarting_members_and_uses_exposed_metrics() {
+    let Some(mut cluster) = Cluster::full(NodeTreeKind::Rke2, true) else {
         return;
     };
     let shown = told(&output(&cluster.nodes[0], &[]));
@@ -260,7 +260,7 @@ fn on_rke2_members_that_restart_are_waited_for_and_exposed_metrics_are_used() {
             && let Some(index) = down.take()
         {
             let server = &mut cluster.nodes[index].server;
-            server.start_again(&server.binaries.clone());
+            server.restart(&server.binaries.clone());
         } else if line.contains("compacting up to") && !std::mem::replace(&mut has_crashed, true) {
             cluster.nodes[0].server.crash();
             down = Some(0);
@@ -275,7 +275,7 @@ fn on_rke2_members_that_restart_are_waited_for_and_exposed_metrics_are_used() {
 
 #[test]
 fn on_k0s_space_is_freed_on_one_controller_after_another() {
-    let Some(mut cluster) = Cluster::full(Kind::K0s, false) else {
+    let Some(mut cluster) = Cluster::full(NodeTreeKind::K0s, false) else {
         return;
     };
     // A member that is down must not be mistaken for one that listens only on loopback.
@@ -286,7 +286,7 @@ fn on_k0s_space_is_freed_on_one_controller_after_another() {
         refusals.contains("no peer connection").then_some(())
     });
     let server = &mut cluster.nodes[2].server;
-    server.start_again(&server.binaries.clone());
+    server.restart(&server.binaries.clone());
 
     for (index, node) in cluster.nodes.iter().enumerate() {
         let output = output(node, &FREE);

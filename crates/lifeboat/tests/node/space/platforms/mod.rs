@@ -6,16 +6,16 @@ use crate::support::node::{text, told};
 use crate::support::platform_node::Node;
 use rstest::rstest;
 use std::process::Output;
-use test_support::node_trees::Kind;
+use test_support::node_trees::NodeTreeKind;
 
 /// The key of OpenShift's `Etcd` configuration object.
 const OPENSHIFT_ETCD: &str = "/kubernetes.io/operator.openshift.io/etcds/cluster";
 const DEFRAGMENTATION_IS_OFF: &str =
     r#"{"status":{"conditions":[{"type":"DefragControllerDisabled","status":"True"}]}}"#;
 
-fn full(kind: Kind) -> Option<Node> {
+fn full(kind: NodeTreeKind) -> Option<Node> {
     let node = Node::start_with(kind, vec!["--quota-backend-bytes=2097152".into()])?;
-    if kind == Kind::OpenShiftSingleNode {
+    if kind == NodeTreeKind::OpenShiftSingleNode {
         let put = ["put", OPENSHIFT_ETCD, DEFRAGMENTATION_IS_OFF];
         node.server.etcdctl_ok(&put);
     }
@@ -41,18 +41,18 @@ fn free(node: &Node, more: &[&str]) -> Output {
 #[rstest]
 fn it_is_found_and_takes_writes_again(
     #[values(
-        Kind::Kubeadm,
-        Kind::Kubespray,
-        Kind::Debian,
-        Kind::MicroShift,
+        NodeTreeKind::Kubeadm,
+        NodeTreeKind::Kubespray,
+        NodeTreeKind::Debian,
+        NodeTreeKind::MicroShift,
         // These defragment etcd themselves, but never compact it.
-        Kind::OpenShift,
-        Kind::K3s,
-        Kind::Rke2,
+        NodeTreeKind::OpenShift,
+        NodeTreeKind::K3s,
+        NodeTreeKind::Rke2,
         // The administrator has disabled the platform's defragmentation.
-        Kind::OpenShiftSingleNode
+        NodeTreeKind::OpenShiftSingleNode
     )]
-    kind: Kind,
+    kind: NodeTreeKind,
 ) {
     let Some(node) = full(kind) else {
         return;
