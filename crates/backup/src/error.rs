@@ -3,7 +3,7 @@
 use disk::DiskHangError;
 use etcd_client::MemberError;
 use etcd_file::FileAccessError;
-use policy::failure_reason::Reason;
+use policy::failure_reason::FailureReason;
 use policy::metadata::BackupMetadata;
 use repository::directory::RepositoryError;
 use std::io;
@@ -153,33 +153,33 @@ impl BackupRunError {
 
     /// Returns the category of the error.
     #[must_use]
-    pub fn reason(&self) -> Reason {
+    pub fn reason(&self) -> FailureReason {
         match self {
-            BackupRunError::Member(_) | BackupRunError::Defragmentation => Reason::Member,
-            BackupRunError::Repository(error) if error.is_disk_full() => Reason::InsufficientSpace,
-            BackupRunError::Repository(RepositoryError::Locked { .. }) => Reason::Locked,
-            BackupRunError::Repository(_) => Reason::Repository,
-            BackupRunError::Learner { .. } => Reason::Learner,
+            BackupRunError::Member(_) | BackupRunError::Defragmentation => FailureReason::Member,
+            BackupRunError::Repository(error) if error.is_disk_full() => FailureReason::InsufficientSpace,
+            BackupRunError::Repository(RepositoryError::Locked { .. }) => FailureReason::Locked,
+            BackupRunError::Repository(_) => FailureReason::Repository,
+            BackupRunError::Learner { .. } => FailureReason::Learner,
             BackupRunError::Cut { .. }
             | BackupRunError::TooSlow { .. }
-            | BackupRunError::Trailer { .. } => Reason::Stream,
-            BackupRunError::UnusableFile { .. } => Reason::File,
+            | BackupRunError::Trailer { .. } => FailureReason::Stream,
+            BackupRunError::UnusableFile { .. } => FailureReason::File,
             BackupRunError::Damaged { .. }
             | BackupRunError::Differs { .. }
-            | BackupRunError::Incomplete { .. } => Reason::Damaged,
-            BackupRunError::NotRestorable { .. } => Reason::NotRestorable,
-            BackupRunError::Behind { .. } => Reason::Behind,
+            | BackupRunError::Incomplete { .. } => FailureReason::Damaged,
+            BackupRunError::NotRestorable { .. } => FailureReason::NotRestorable,
+            BackupRunError::Behind { .. } => FailureReason::Behind,
             BackupRunError::InsufficientSpace { .. } | BackupRunError::SpaceAwaited { .. } => {
-                Reason::InsufficientSpace
+                FailureReason::InsufficientSpace
             }
-            BackupRunError::DiskCorruption { .. } => Reason::DiskCorruption,
-            BackupRunError::DiskHangs(_) => Reason::DiskHangs,
+            BackupRunError::DiskCorruption { .. } => FailureReason::DiskCorruption,
+            BackupRunError::DiskHangs(_) => FailureReason::DiskHangs,
             BackupRunError::Write { source, .. } if source.kind() == io::ErrorKind::StorageFull => {
-                Reason::InsufficientSpace
+                FailureReason::InsufficientSpace
             }
-            BackupRunError::Write { .. } => Reason::Write,
-            BackupRunError::Check(_) | BackupRunError::Bug => Reason::Check,
-            BackupRunError::Stopped => Reason::Stopped,
+            BackupRunError::Write { .. } => FailureReason::Write,
+            BackupRunError::Check(_) | BackupRunError::Bug => FailureReason::Check,
+            BackupRunError::Stopped => FailureReason::Stopped,
         }
     }
 }

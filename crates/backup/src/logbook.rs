@@ -4,7 +4,7 @@ use super::error::BackupRunError;
 use super::events::BackupRunEvent;
 use super::runner::{BackupRunner, PublishedBackup};
 use super::settings::BackupRunSettings;
-use policy::failure_reason::Reason;
+use policy::failure_reason::FailureReason;
 use policy::metadata::BackupMetadata;
 use policy::retention::tiers::RetentionConfig;
 use repository::logbook::LogbookEvent;
@@ -89,7 +89,7 @@ fn new_incarnation_cause(event: &BackupRunEvent) -> Option<IncarnationCause> {
 
 /// Excludes stops and lock conflicts: a run that waits for another one retries constantly.
 fn is_failure(error: &BackupRunError) -> bool {
-    !matches!(error.reason(), Reason::Stopped | Reason::Locked)
+    !matches!(error.reason(), FailureReason::Stopped | FailureReason::Locked)
 }
 
 fn incarnation_event(because: IncarnationCause, backup: &BackupEvent) -> LogbookEvent {

@@ -5,7 +5,7 @@ use etcd_client::ConnectionConfig;
 use host::addresses::is_local_endpoint;
 use host::host_root::HostRoot;
 use platform::{LocatedEtcd, Platform, PlatformError};
-use policy::failure_reason::Reason;
+use policy::failure_reason::FailureReason;
 use policy::metadata::{SnapshotSource, Trigger};
 use std::fmt;
 use std::path::PathBuf;
@@ -49,7 +49,7 @@ pub struct NodeDiscoveryError {
     /// The message to use where the context already says that the node has no etcd.
     pub short: String,
     /// Distinguishes a node without etcd from a failure.
-    pub reason: Reason,
+    pub reason: FailureReason,
 }
 
 impl fmt::Display for NodeDiscoveryError {
@@ -65,7 +65,7 @@ impl From<String> for NodeDiscoveryError {
         NodeDiscoveryError {
             short: text.clone(),
             text,
-            reason: Reason::Node,
+            reason: FailureReason::Node,
         }
     }
 }
@@ -77,7 +77,7 @@ impl From<PlatformError> for NodeDiscoveryError {
             PlatformError::NoEtcd(why) => NodeDiscoveryError {
                 text,
                 short: why,
-                reason: Reason::NoEtcd,
+                reason: FailureReason::NoEtcd,
             },
             _ => text.into(),
         }

@@ -24,7 +24,7 @@ use disk::DiskWatchdog;
 use disk::progress::{SharedMonitor, ThrottledMonitor};
 use etcd_client::{MemberClient, MemberListEntry, MemberStatus};
 use jiff::Timestamp;
-use policy::failure_reason::Reason;
+use policy::failure_reason::FailureReason;
 use policy::metadata::{BackupMetadata, Level, SnapshotSource};
 use policy::retention::tiers::RetentionConfig;
 use repository::directory::{LockedRepository, Repository, StagingDir};
@@ -282,7 +282,7 @@ impl BackupRunner {
             };
             self.discard(place.staging).await;
             // Retry with more space if more pages differed than expected, as after defragmentation.
-            if error.reason() != Reason::InsufficientSpace || needed_bytes >= all_bytes {
+            if error.reason() != FailureReason::InsufficientSpace || needed_bytes >= all_bytes {
                 return Err(error);
             }
             needed_bytes = needed_bytes.saturating_mul(2).min(all_bytes);

@@ -12,7 +12,7 @@ use disk::{DiskWatchdog, run_without_runtime};
 use etcd_client::MemberClient;
 use history::state_view::StateView;
 use jiff::Timestamp;
-use policy::failure_reason::Reason;
+use policy::failure_reason::FailureReason;
 use policy::metadata::{BackupMetadata, Level};
 use policy::retention::rules::RetentionLimit;
 use policy::retention::tiers::RetentionConfig;
@@ -204,7 +204,7 @@ pub(super) async fn ensure_backup(
         Err(error) => error,
     };
     if let Some((path, record)) = newest
-        && error.reason() == Reason::InsufficientSpace
+        && error.reason() == FailureReason::InsufficientSpace
         && has_all_writes(place, &record, facts).await
     {
         console.report(&format!(

@@ -16,7 +16,7 @@ pub(crate) fn rule_name_for(bucket: &str, prefix: &str) -> String {
     // Different destinations can yield the same words.
     let sum = short_sha256(place.as_bytes());
     format!(
-        "{RULE_NAME_PREFIX}{:.MOST$}-{sum:.SUM_DIGITS$}",
+        "{RULE_NAME_PREFIX}{:.MAX_STEM_CHARS$}-{sum:.SUM_DIGITS$}",
         words.join("-")
     )
 }

@@ -4,18 +4,18 @@ macro_rules! reasons {
     ($($(#[$doc:meta])* $variant:ident = $word:literal,)*) => {
         /// The reason that a backup run failed.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-        pub enum Reason {
+        pub enum FailureReason {
             $($(#[$doc])* $variant,)*
         }
 
-        impl Reason {
-            pub const ALL: &'static [Reason] = &[$(Reason::$variant,)*];
+        impl FailureReason {
+            pub const ALL: &'static [FailureReason] = &[$(FailureReason::$variant,)*];
 
             /// Returns the reason as a label value, such as `no-etcd`.
             #[must_use]
             pub fn name(self) -> &'static str {
                 match self {
-                    $(Reason::$variant => $word,)*
+                    $(FailureReason::$variant => $word,)*
                 }
             }
         }

@@ -147,7 +147,7 @@ pub fn diff(
 }
 
 /// A change to a key.
-pub struct KeyChange<'c> {
+pub struct KeyLogEntry<'c> {
     pub key: &'c [u8],
     /// `None` for a deletion, and if values were not requested or not recorded.
     pub value: Option<&'c [u8]>,
@@ -160,7 +160,7 @@ pub struct KeyChange<'c> {
     pub is_exact: bool,
 }
 
-impl<'c> KeyChange<'c> {
+impl<'c> KeyLogEntry<'c> {
     /// Encodes a change for the sorter: a line of JSON, the key and the value.
     fn encode(change: &KeyChange<'_>, with_value: bool) -> io::Result<Vec<u8>> {
         let value = change.value.filter(|_| with_value && !change.is_deletion);
@@ -199,7 +199,7 @@ impl<'c> KeyChange<'c> {
         ) = serde_json::from_slice(parts.next().unwrap_or_default())?;
         let rest = parts.next().and_then(|rest| rest.split_at_checked(key_len));
         let (key, value) = rest.ok_or(io::ErrorKind::UnexpectedEof)?;
-        Ok(KeyChange {
+        Ok(KeyLogEntry {
             key,
             value: has_value.then_some(value),
             revision,
@@ -238,7 +238,7 @@ impl KeyLog {
         changes.for_each_change(&keys.start, (since, Timestamp::MAX), &mut |change| {
             if !change.is_before && keys.contains(change.key) {
                 let order = [change.life as i64, change.revision].map(descending);
-                let encoded = KeyChange::encode(&change, with_values);
+                let encoded = KeyLogEntry::encode(&change, with_values);
                 failure = encoded.and_then(|bytes| sorter.push(order.as_flattened(), &bytes));
             }
             failure
@@ -255,10 +255,10 @@ impl KeyLog {
         })
     }
 
-    pub fn next_change(&mut self) -> Result<Option<KeyChange<'_>>> {
+    pub fn next_change(&mut self) -> Result<Option<KeyLogEntry<'_>>> {
         let next = self.sorted.next()?;
         Ok(next
-            .map(|(_, bytes)| KeyChange::decode(bytes))
+            .map(|(_, bytes)| KeyLogEntry::decode(bytes))
             .transpose()?)
     }
 }

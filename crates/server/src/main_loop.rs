@@ -16,7 +16,7 @@ use disk::progress::NoopMonitor;
 use etcd_client::MemberClient;
 use futures::FutureExt;
 use jiff::Timestamp;
-use policy::failure_reason::Reason;
+use policy::failure_reason::FailureReason;
 use policy::metadata::{Trigger, join_level_names};
 use policy::quota::usage::quota_warning;
 use policy::retention::tiers::RetentionConfig;
@@ -439,7 +439,7 @@ impl MainLoop {
                 }) => {
                     failures += 1;
                     let retry = retry_delay(failures, period);
-                    if reason != Reason::NoEtcd || self.state.has_backup() {
+                    if reason != FailureReason::NoEtcd || self.state.has_backup() {
                         tracing::error!(
                             failures,
                             reason = reason.name(),
@@ -514,7 +514,7 @@ impl MainLoop {
     /// Records a discovery failure in the logbook. A backup run records its own failures.
     async fn record_discovery_failure(&self, failed: &RunFailure) {
         // A node without etcd has no backups, so it needs no logbook.
-        if failed.reason == Reason::NoEtcd {
+        if failed.reason == FailureReason::NoEtcd {
             return;
         }
         let event = LogbookEvent::Failure(FailureEvent {

@@ -2,11 +2,11 @@
 
 use backup::BackupRunError;
 use etcd_client::MemberError;
-use policy::failure_reason::Reason;
+use policy::failure_reason::FailureReason;
 
 pub(super) struct RunFailure {
     /// The label value in the metrics.
-    pub(super) reason: Reason,
+    pub(super) reason: FailureReason,
     /// The message shown to the user.
     pub(super) problem: String,
     /// Whether to wait for the next scheduled run, because a retry would only add load to the
@@ -33,14 +33,14 @@ pub(super) fn classify(error: BackupRunError, guessed: bool) -> RunFailure {
             endpoint,
             ..
         }) if guessed => (
-            Reason::NoEtcd,
+            FailureReason::NoEtcd,
             format!(
                 "no etcd found on this node: there is no etcd configuration, and nothing is \
                  listening on {endpoint}"
             ),
         ),
         BackupRunError::Member(problem) if guessed => (
-            Reason::Node,
+            FailureReason::Node,
             format!(
                 "cannot locate etcd: no configuration file on this node specifies an \
                  endpoint, and connecting to the default endpoint failed: {problem}"

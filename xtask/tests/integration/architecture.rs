@@ -274,7 +274,7 @@ fn cycles(uses: &Graph) -> Vec<Vec<String>> {
     };
     let all_reached: BTreeMap<&Module, BTreeSet<Module>> = uses
         .keys()
-        .map(|module| (*module, reached(module)))
+        .map(|module| (module, reached(module)))
         .collect();
     let reaches =
         |from: &Module, to: &Module| all_reached.get(from).is_some_and(|seen| seen.contains(to));

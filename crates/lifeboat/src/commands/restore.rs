@@ -27,7 +27,7 @@ use restore::options::ranking::best_recovery_option;
 use restore::{
     ClusterIdSeed, CopyMethod, LATEST, RecoveryTarget, RestoreError, RestorePlan, RestorePoint,
     RestoreSettings, RevisionSources, SelectSnapshotError, SelectedSnapshot, SourceCheckOptions,
-    StoppedMember, VerificationMethod, is_locked, plan, point_in_time_caveats,
+    StoppedMember, VerificationMethod, is_locked, plan_restore, point_in_time_caveats,
     previous_verified_backup, random_restore_id, restore, write_standalone_snapshot,
 };
 use serde::Serialize;

@@ -207,7 +207,7 @@ async fn evaluate_nodes(
             advanced_at,
             pod_problem: server_problem(name, &pods, None).filter(|_| has_pods),
         };
-        let verdict = evaluate_node(context, view, |view| {
+        let verdict = evaluate_with_readiness(context, view, |view| {
             evaluate_node(&schedule, &zone, view, now)
         })
         .await?;
@@ -251,7 +251,7 @@ async fn evaluate_nodes(
 }
 
 /// Evaluates a node. If its backups are stale, checks whether node readiness is the cause.
-async fn evaluate_node(
+async fn evaluate_with_readiness(
     context: &Context,
     mut view: NodeObservation<'_>,
     judge: impl Fn(&NodeObservation<'_>) -> NodeFreshness,

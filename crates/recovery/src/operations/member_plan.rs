@@ -10,7 +10,7 @@ use restore::new_cluster::revision_bump::{RevisionBump, RevisionEvidence};
 use restore::new_cluster::token::RestoreId;
 use restore::{
     ClusterIdSeed, RestorePlan, RestorePoint, RestoreSettings, RevisionSources, StoppedMember,
-    plan, random_restore_id, resolve_snapshot,
+    plan_restore, random_restore_id, resolve_snapshot,
 };
 use std::path::Path;
 

@@ -17,7 +17,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ObjectReference;
 use kube::api::{Api, Patch, PatchParams};
 use kube::{Client, Config, Resource};
-use policy::failure_reason::Reason;
+use policy::failure_reason::FailureReason;
 use policy::metadata::V2_DATA_NOTE;
 use policy::schedule::freshness::Freshness;
 use repository::directory::RepositoryEntry;
@@ -352,8 +352,8 @@ fn other_etcd_status(etcd: &AdditionalEtcdState) -> OtherEtcdStatus {
 /// Infers the role of the node's etcd member from the last backup run.
 fn member_role(view: &ServerStatus) -> NodeMember {
     match view.attempts.reason {
-        Some(Reason::Learner) => NodeMember::Learner,
-        Some(Reason::NoEtcd) => NodeMember::None,
+        Some(FailureReason::Learner) => NodeMember::Learner,
+        Some(FailureReason::NoEtcd) => NodeMember::None,
         _ if view.attempts.successes > 0 || view.kept.newest.is_some() => NodeMember::Voter,
         _ => NodeMember::Unknown,
     }
@@ -364,7 +364,7 @@ fn last_attempt_status(view: &ServerStatus) -> Option<Attempt> {
     Some(Attempt {
         started_at: format_timestamp(attempts.last_ended?),
         succeeded: attempts.problem.is_none(),
-        reason: attempts.reason.map_or("", Reason::name).into(),
+        reason: attempts.reason.map_or("", FailureReason::name).into(),
         message: truncate_message(attempts.problem.clone().unwrap_or_default()),
         consecutive_failures: saturating_i64(attempts.consecutive_failures),
     })

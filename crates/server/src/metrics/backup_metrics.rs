@@ -6,7 +6,7 @@
 use crate::http::openmetrics::{MetricsWriter, flag, number, seconds};
 use crate::state::ServerStatus;
 use jiff::Timestamp;
-use policy::failure_reason::Reason;
+use policy::failure_reason::FailureReason;
 use policy::schedule::freshness::Freshness;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
@@ -14,9 +14,9 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use std::fmt;
 
-fn failure_reasons() -> impl Iterator<Item = Reason> {
-    let all = Reason::ALL.iter().copied();
-    all.filter(|reason| *reason != Reason::Stopped)
+fn failure_reasons() -> impl Iterator<Item = FailureReason> {
+    let all = FailureReason::ALL.iter().copied();
+    all.filter(|reason| *reason != FailureReason::Stopped)
 }
 
 impl Collector for ServerStatus {
@@ -109,7 +109,7 @@ impl ServerStatus {
     /// Returns whether the node has neither a voting member nor a backup of an earlier one.
     fn has_nothing_to_back_up(&self) -> bool {
         let reason = self.attempts.reason;
-        matches!(reason, Some(Reason::NoEtcd | Reason::Learner)) && self.kept.newest.is_none()
+        matches!(reason, Some(FailureReason::NoEtcd | FailureReason::Learner)) && self.kept.newest.is_none()
     }
 
     fn encode_schedule(&self, out: &mut MetricsWriter<'_>) -> fmt::Result {

@@ -21,7 +21,7 @@ use crate::http::openmetrics;
 use crate::plan::{BackupPlan, DEFAULT_ORIGIN, ScheduleSettings};
 use backup::BackupRunEvent;
 use jiff::Timestamp;
-use policy::failure_reason::Reason;
+use policy::failure_reason::FailureReason;
 use policy::retention::rules::RetentionLimit;
 use policy::retention::tiers::{TierCost, TieredRetention};
 use policy::schedule::freshness::Freshness;
@@ -62,10 +62,10 @@ pub(crate) struct RunStats {
     /// When the last finished run started.
     pub(crate) last_ended: Option<Timestamp>,
     pub(crate) successes: u64,
-    pub(crate) failures: BTreeMap<Reason, u64>,
+    pub(crate) failures: BTreeMap<FailureReason, u64>,
     pub(crate) consecutive_failures: u64,
     /// The failure reason of the last run, if it failed.
-    pub(crate) reason: Option<Reason>,
+    pub(crate) reason: Option<FailureReason>,
     /// The error message of the last run, if it failed.
     pub(crate) problem: Option<String>,
     /// The number of verified backups deleted to free disk space.
@@ -213,7 +213,7 @@ impl ServerState {
         self.changed.notify_one();
     }
 
-    pub(crate) fn record_failure(&self, reason: Reason, problem: String) {
+    pub(crate) fn record_failure(&self, reason: FailureReason, problem: String) {
         let attempts = &mut self.state().0;
         attempts.last_ended = attempts.last;
         *attempts.failures.entry(reason).or_default() += 1;
@@ -227,7 +227,7 @@ impl ServerState {
         self.state().1.newest.is_some()
     }
 
-    pub(crate) fn last_failure(&self) -> Option<Reason> {
+    pub(crate) fn last_failure(&self) -> Option<FailureReason> {
         self.state().0.reason
     }
 

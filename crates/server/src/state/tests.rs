@@ -27,7 +27,7 @@ fn not_ready_without_verified_backup() {
         watch::Sender::new(BackupPlan::On(settings)).subscribe(),
     );
     state.scan_repository();
-    state.record_failure(Reason::Member, "refused".into());
+    state.record_failure(FailureReason::Member, "refused".into());
     let view = state.status(at("2026-11-23T03:00:00Z"));
     assert_eq!(
         view.not_ready_reason().as_deref(),

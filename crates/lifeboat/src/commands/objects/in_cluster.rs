@@ -5,7 +5,7 @@ use super::log_table::{self, HistoryFormat};
 use super::print::{self, ObjectOutputArgs};
 use super::top;
 use super::upgrade_check::{self, TargetVersionArgs, UpgradeFormat};
-use super::which::{ObjectSelectorArgs, PointInTimeArgs, parse_time};
+use super::which::{ObjectSelectorArgs, PointInTimeArgs, parse_optional_time};
 use crate::cli::flags::cluster::ClusterArgs;
 use crate::cli::runtime::runtime;
 use kube::Client;
@@ -211,8 +211,8 @@ pub(crate) fn log(args: LogInClusterArgs) -> anyhow::Result<u8> {
 }
 
 pub(crate) fn diff(args: DiffArgs) -> anyhow::Result<u8> {
-    let since = parse_time(Some(&args.since))?;
-    let until = parse_time(args.until.as_deref())?;
+    let since = parse_optional_time(Some(&args.since))?;
+    let until = parse_optional_time(args.until.as_deref())?;
     let runtime = runtime()?;
     let (history, namespace) = args.nodes.history(&runtime)?;
     let query = DiffQuery {

@@ -1,7 +1,7 @@
 //! Implements `etcd-lifeboat history`, which shows who changed objects and when.
 
 use super::log_table::{self, HistoryFormat};
-use super::which::{DEFAULT_NAMESPACE, HistorySourceArgs, ObjectSelectorArgs, parse_time};
+use super::which::{DEFAULT_NAMESPACE, HistorySourceArgs, ObjectSelectorArgs, parse_optional_time};
 use crate::commands::raw;
 use crate::commands::raw::select::{RawArgs, key_range};
 use jiff::Timestamp;
@@ -61,7 +61,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let (which, how) = (&args.which, &args.how);
     if args.raw.raw {
         let shown = raw::log::KeyLogOptions {
-            since: parse_time(how.since.as_deref())?.unwrap_or(Timestamp::MIN),
+            since: parse_optional_time(how.since.as_deref())?.unwrap_or(Timestamp::MIN),
             limit: how.limit,
             has_values: how.patch,
             format: how.output,
@@ -78,11 +78,11 @@ impl LogArgs {
     pub(super) fn query(&self, objects: ObjectSelector) -> anyhow::Result<LogQuery> {
         Ok(LogQuery {
             objects,
-            since: parse_time(self.since.as_deref())?,
+            since: parse_optional_time(self.since.as_deref())?,
             limit: self.limit,
             status: self.status,
             sum: self.sum,
-            until: parse_time(self.until.as_deref())?,
+            until: parse_optional_time(self.until.as_deref())?,
         })
     }
 }

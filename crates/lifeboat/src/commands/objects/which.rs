@@ -72,7 +72,7 @@ impl PointInTimeArgs {
     }
 }
 
-pub(super) fn parse_time(text: Option<&str>) -> anyhow::Result<Option<Timestamp>> {
+pub(super) fn parse_optional_time(text: Option<&str>) -> anyhow::Result<Option<Timestamp>> {
     Ok(text
         .map(|text| parse_time(text, &Zoned::now()))
         .transpose()?)

@@ -5,7 +5,7 @@ use crate::cli::{exit_code, output};
 use crate::commands::objects::log_table::HistoryFormat;
 use crate::commands::objects::print::warning_printer;
 use jiff::Timestamp;
-use queries::raw::{KeyChange, KeyLog, KeyRange};
+use queries::raw::{KeyLogEntry, KeyLog, KeyRange};
 use serde_json::{Value, json};
 use std::path::Path;
 use text::time::format_local;
@@ -48,7 +48,7 @@ pub(crate) fn run(keys: &KeyRange, root: &Path, how: &KeyLogOptions) -> anyhow::
     Ok(exit_code::SUCCESS)
 }
 
-fn change_kind(change: &KeyChange<'_>) -> &'static str {
+fn change_kind(change: &KeyLogEntry<'_>) -> &'static str {
     match change.version {
         _ if change.is_deletion => "deleted",
         1 => "created",
@@ -56,7 +56,7 @@ fn change_kind(change: &KeyChange<'_>) -> &'static str {
     }
 }
 
-fn change_to_json(change: &KeyChange<'_>) -> Value {
+fn change_to_json(change: &KeyLogEntry<'_>) -> Value {
     json!({
         "revision": change.revision,
         "at": change.at,
@@ -67,7 +67,7 @@ fn change_to_json(change: &KeyChange<'_>) -> Value {
     })
 }
 
-fn format_change(change: &KeyChange<'_>) -> String {
+fn format_change(change: &KeyLogEntry<'_>) -> String {
     let (what, value) = (change_kind(change), change.value);
     let at = change
         .at
