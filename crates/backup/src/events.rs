@@ -127,7 +127,7 @@ impl std::fmt::Display for BackupRunEvent {
             BackupRunEvent::HistoryRemovedForSpace(BackupRemoval { name, reason, .. }) => {
                 write!(
                     f,
-                    "removed backup {name} before its hourly or daily retention expired: {reason}"
+                    "removed backup {name} before its retention period expired: {reason}"
                 )
             }
             BackupRunEvent::ChangesRemovedForSpace(since) => write!(

@@ -81,7 +81,7 @@ pub fn parse_node_directory(path: &str) -> Result<String, InvalidDirectory> {
         .chain(&[HOST_BACKUP_DIR])
         .any(is_in)
     {
-        return refused("the path is reserved for the system or for backups");
+        return refused("the path must be outside /proc, /sys, /dev and the backup directory");
     }
     Ok(path.into())
 }

@@ -118,7 +118,7 @@ fn check_metas(bolt: &BoltFile<'_>, origin: FileOrigin, findings: &mut Findings)
     let extra_bytes = bolt.size_bytes.saturating_sub(bolt.logical_bytes());
     if origin == FileOrigin::Snapshot && extra_bytes > 0 {
         let finding = Finding::error(format!(
-            "{extra_bytes} trailing bytes past the high-water mark {}; etcd ignores them",
+            "{extra_bytes} trailing bytes past the high-water mark (page {}); etcd ignores them",
             bolt.meta.high_water_mark
         ));
         findings.push(finding.as_warning().at_offset(bolt.logical_bytes()));

@@ -69,7 +69,7 @@ impl fmt::Display for BulkDeleteEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             BulkDeleteEvent::Counting(kind) => write!(f, "counting {kind}"),
-            BulkDeleteEvent::NoSuchKind(kind) => write!(f, "there are no {kind} in this cluster"),
+            BulkDeleteEvent::NoSuchKind(kind) => write!(f, "the API server does not serve {kind}"),
             BulkDeleteEvent::Progress {
                 kind,
                 deleted,

@@ -426,7 +426,7 @@ impl ReclaimRun<'_> {
             return Ok(());
         }
         self.console.report(&format!(
-            "etcd is accepting writes again; monitoring alarms for {}s (press Ctrl-C to stop)",
+            "etcd is accepting writes; monitoring alarms for {}s (press Ctrl-C to stop)",
             self.options.watch_for.as_secs()
         ));
         let end = Instant::now() + self.options.watch_for;

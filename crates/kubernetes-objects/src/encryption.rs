@@ -80,7 +80,7 @@ pub fn parse(text: &str) -> Result<Vec<EncryptedResources>, InvalidConfiguration
     });
     if groups.len() > MAX_NAMES {
         return Err(InvalidConfiguration(format!(
-            "the file lists more than {MAX_NAMES} resource groups"
+            "the resources list has more than {MAX_NAMES} entries"
         )));
     }
     let mut count = 0;

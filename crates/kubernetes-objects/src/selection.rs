@@ -32,7 +32,7 @@ pub fn parse_resource_args(arguments: &[String]) -> Result<Vec<ResourceArg>, Inv
     };
     let Some((first, rest)) = arguments.split_first() else {
         return Err(InvalidSelection(
-            "specify a resource type, such as deployments or configmap/web".into(),
+            "specify a resource type or KIND/NAME, such as deployments or configmap/web".into(),
         ));
     };
     if arguments.iter().any(|argument| argument.contains('/')) {

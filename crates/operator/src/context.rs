@@ -83,7 +83,7 @@ impl Context {
     ) -> Result<T, kube::Error> {
         if !self.lease.is_held() {
             return Err(kube::Error::Service(
-                "this replica does not hold the lease".into(),
+                "this operator replica is not the leader".into(),
             ));
         }
         abort_for_test();

@@ -259,10 +259,13 @@ impl MemberCandidate<'_> {
         let incomplete = PlatformError::incomplete(&source);
         let (mut cacert, mut client) = (None, None);
         if self.endpoint.starts_with("https://") {
-            let ca = self
-                .ca
-                .clone()
-                .ok_or_else(|| incomplete("etcd's --trusted-ca-file flag is not set".into()))?;
+            let ca = self.ca.clone().ok_or_else(|| {
+                incomplete(
+                    "no etcd CA certificate is configured (etcd's --trusted-ca-file or \
+                     kube-apiserver's --etcd-cafile flag)"
+                        .into(),
+                )
+            })?;
             if !files.exists(&ca) {
                 return Err(incomplete(self.missing_ca_message(&ca)));
             }

@@ -331,7 +331,8 @@ fn invalid_manifest_is_reported() {
         (
             rke2,
             "listen-client-urls: https://127.0.0.1:2379\n",
-            "etcd's --trusted-ca-file flag is not set",
+            "no etcd CA certificate is configured (etcd's --trusted-ca-file or \
+             kube-apiserver's --etcd-cafile flag)",
         ),
     ] {
         let error = detection_error(&[(path, text)]);

@@ -82,8 +82,8 @@ pub enum QueryError {
         others: String,
     },
     #[error(
-        "multiple API servers share this etcd cluster (prefixes: {0}). Run the command on a \
-         control-plane node and select a prefix with --etcd-prefix"
+        "multiple Kubernetes clusters share this etcd cluster (prefixes: {0}). Run the command on \
+         a control-plane node and select a prefix with --etcd-prefix"
     )]
     AmbiguousPrefix(String),
 }

@@ -50,8 +50,8 @@ impl fmt::Display for QueryWarning {
             ),
             QueryWarning::NotRestorable(reason) => write!(
                 f,
-                "warning: this backup is not suitable for a full restore, and the keys read \
-                 from it may be incorrect: {}",
+                "warning: this backup is not suitable for a full restore, and data read from it \
+                 may be incorrect: {}",
                 one_line(reason)
             ),
             QueryWarning::EarlierState(why) => f.write_str(&earlier_state_warning(why)),

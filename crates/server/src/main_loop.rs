@@ -288,7 +288,10 @@ impl MainLoop {
                     }
                 },
                 SchedulerAction::Never => {
-                    tracing::error!("the schedule has no future runs; idling until stopped");
+                    tracing::error!(
+                        "the schedule has no future runs; no backups will be taken until it is \
+                         changed"
+                    );
                     tokio::select! {
                         () = self.stop.wait() => {}
                         () = changed(plan) => return,

@@ -44,6 +44,6 @@ pub(crate) async fn supervise<F: Future<Output = ()>>(
 async fn inject_test_panic(_what: &str) {
     #[cfg(debug_assertions)]
     if std::env::var_os("LIFEBOAT_TEST_BUG_BESIDE_BACKUPS").is_some() {
-        panic!("a test wants {_what} to fail");
+        panic!("injected test failure in {_what}");
     }
 }

@@ -301,9 +301,9 @@ impl Crd {
             ),
             false => (
                 "Export the objects with `kubectl lifeboat get` and compare them with the CRD \
-                 schema. Rewriting the objects drops any fields that the schema does not define, \
-                 including renamed fields. Then run the `kubectl patch` command below. It \
-                 temporarily adds the missing versions back to the CRD and rewrites all objects.",
+                 schema. Then run the `kubectl patch` command below, which temporarily adds the \
+                 missing versions back to the CRD and rewrites all objects. Rewriting drops any \
+                 fields that the schema does not define, including renamed fields.",
                 vec![save.into(), mend.into()],
             ),
         };

@@ -144,7 +144,7 @@ impl FileSource<'_> {
         if found > now.revision || (now.applied_index > 0 && index > now.applied_index) {
             return Err(self.unusable(
                 "the file contains newer data than the running etcd member. It may belong to \
-                 another data directory or predate a restore. Check --data-dir"
+                 another data directory or be left over from before a restore. Check --data-dir"
                     .into(),
             ));
         }
@@ -187,7 +187,7 @@ impl HeldTransaction {
             .await?
             .ok_or_else(|| BackupRunError::Cut {
                 received_bytes: self.received_bytes,
-                problem: "the stream must stay open until the database file has been copied".into(),
+                problem: "the database file had not been fully copied yet".into(),
             })?;
         self.received_bytes += piece.len() as u64;
         Ok(piece)

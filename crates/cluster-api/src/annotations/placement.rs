@@ -211,10 +211,10 @@ pub fn decide_volumes(
     let none = |why: &str| Ok(VolumeDecision::None(why.into()));
     match wish {
         StorageMode::Auto => {
-            none("backups are stored only on the nodes' local disks (storage type: auto)")
+            none("backup volumes are disabled: storage type auto uses the nodes' local disks")
         }
         StorageMode::HostPath => {
-            none("backups are stored only on the nodes' local disks (storage type: hostPath)")
+            none("backup volumes are disabled: storage type hostPath uses the nodes' local disks")
         }
         StorageMode::Pvc => match class {
             Some(class) => Ok(VolumeDecision::Class(class.into())),

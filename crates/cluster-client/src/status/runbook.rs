@@ -207,7 +207,7 @@ fn changes(before: &[RunbookNode], now: &[RunbookNode]) -> Vec<String> {
                 changes.push(format!("{name} has a new address"));
             }
             Some(old) if old.version != node.version => {
-                changes.push(format!("{name} is running a different Kubernetes version"));
+                changes.push(format!("the Kubernetes version of {name} has changed"));
             }
             Some(_) => {}
         }
@@ -246,7 +246,7 @@ mod tests {
         let expected = [
             "e was added",
             "b has a new address",
-            "c is running a different Kubernetes version",
+            "the Kubernetes version of c has changed",
             "a was removed",
         ];
         assert_eq!(changes(&before, &now), expected);

@@ -41,7 +41,7 @@ pub(crate) fn read(
     let pages = u64::from(header.overflow) + 1;
     if page + pages > meta.high_water_mark {
         return Err(PageError::Damaged(format!(
-            "page overflow ({}) extends past the high-water mark {}",
+            "overflow pages (count {}) extend past the high-water mark {}",
             header.overflow, meta.high_water_mark
         )));
     }

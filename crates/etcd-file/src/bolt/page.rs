@@ -183,7 +183,7 @@ impl Page {
         let pages = u64::from(header.overflow) + 1;
         if id + pages > bolt.meta.high_water_mark {
             return Err(PageError::Damaged(format!(
-                "page overflow ({}) extends past the high-water mark {}",
+                "overflow pages (count {}) extend past the high-water mark {}",
                 header.overflow, bolt.meta.high_water_mark
             )));
         }

@@ -239,7 +239,7 @@ impl Reader<'_> {
             let rest = size_bytes - at - FRAME_BYTES;
             if whole > rest || len > MAX_RECORD_BYTES {
                 let problem =
-                    format!("record length is {len} bytes, with {rest} bytes left in the segment");
+                    format!("invalid record length {len} ({rest} bytes left in the segment)");
                 return match is_last && whole > rest {
                     true => Ok(end(true)),
                     false => Err(damaged(problem)),

@@ -118,7 +118,7 @@ pub enum ReclaimRefusal {
     #[error(
         "compaction cannot free enough space: live data ({}) takes up at least 90% of the {} \
          quota on member {member}. Delete unneeded objects and try again, or increase the quota \
-         on all members. Deletions work even when etcd is full", size(*.live_bytes), size(*.quota_bytes)
+         on all members. Most objects can be deleted even while etcd is full", size(*.live_bytes), size(*.quota_bytes)
     )]
     LiveData {
         member: String,
@@ -128,7 +128,8 @@ pub enum ReclaimRefusal {
     #[error(
         "cannot clear the NOSPACE alarm: member {member} still uses {} of its {} quota after \
          defragmentation. Usage must be below 90%. Delete unneeded objects and try again, or \
-         increase the quota on all members. Deletions work even when etcd is full", size(*.size_bytes), size(*.quota_bytes)
+         increase the quota on all members. Most objects can be deleted even while etcd is \
+         full", size(*.size_bytes), size(*.quota_bytes)
     )]
     StillFull {
         member: String,

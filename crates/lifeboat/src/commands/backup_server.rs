@@ -80,7 +80,7 @@ pub(crate) struct Args {
     keep_hourly: Option<u64>,
     /// Also keep the first backup of each day for N days. Set to 0 to disable. Defaults to 7 with
     /// --type RetentionNumber. On filesystems without reflinks (copy-on-write clones), the default
-    /// is reduced to fit in 10% of the disk, or to 0 if --keep-hourly is set
+    /// keeps only as many as fit in 10% of the disk, or none if --keep-hourly is set
     #[arg(long, value_name = "N", help_heading = "Retention", value_parser = clap::value_parser!(u64).range(..=MAX_PERIODS))]
     keep_daily: Option<u64>,
     /// Daily window for automatic defragmentation, such as 02:00-05:00. Uses the schedule's time

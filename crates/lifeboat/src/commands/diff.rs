@@ -48,7 +48,7 @@ Exit codes: 0 success (with or without differences), 1 failure, 2 usage error.")
 pub(crate) struct Args {
     /// Current data: a data directory, backup or snapshot file
     from: OsString,
-    /// Replacement data: a backup, snapshot file, data directory or off-site backup URL
+    /// Data to compare with: a backup, snapshot file, data directory or off-site backup URL
     #[arg(required_unless_present = "raw", conflicts_with = "raw")]
     to: Option<OsString>,
     /// WAL directory, if it is outside the data directory
@@ -165,8 +165,8 @@ pub(crate) fn format_tables(summary: &DiffSummary) -> String {
     }
     if summary.not_shown > 0 {
         text += &format!(
-            "\n{} not shown; use --output json to list all changes. Events and leases are \
-             included in the totals but not listed above.\n",
+            "\n{} not shown; use --output json to list all changes. Event and Lease objects are \
+             counted above but not listed individually.\n",
             counted(summary.not_shown, "more change")
         );
     }

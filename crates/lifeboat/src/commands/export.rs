@@ -41,8 +41,8 @@ pub(crate) struct Args {
     #[arg(long, value_name = "DIR", default_value = ".")]
     to: PathBuf,
     /// Skip checking the download against the node's NodeBackup resource. Use this for older
-    /// backups, because a NodeBackup lists only the 20 most recent. Without this check, the source
-    /// of the backup is not verified
+    /// backups, because a NodeBackup lists only the 20 most recent. The backup's integrity is
+    /// still verified, but not its authenticity
     #[arg(long)]
     unlisted: bool,
     /// Read the backup from the node's backup PersistentVolume instead of its local disk. If the

@@ -28,7 +28,7 @@ Examples:
   etcd-lifeboat logbook --since 31d
   etcd-lifeboat logbook --output json")]
 pub(crate) struct Args {
-    /// Show only entries since this time, such as 31d (ago), yesterday or 2026-11-22
+    /// Show only entries since this time, such as 31d (31 days ago), yesterday or 2026-11-22
     #[arg(long, value_name = "WHEN")]
     since: Option<String>,
     /// Backup directory

@@ -65,11 +65,11 @@ Examples:
 
 Exit codes: 0 success, 1 failure, 2 usage error.")]
 pub(crate) struct Args {
-    /// Backup name, `latest`, path to a backup, snapshot file or off-site backup URL
+    /// Backup to restore: a name, `latest`, a path to a backup or snapshot file, or an off-site URL
     #[arg(required_unless_present = "newest")]
     snapshot: Option<OsString>,
-    /// Restore the most recent recoverable state. Uses the backups, the change log and the data
-    /// directory given with --replaces
+    /// Restore the most recent recoverable state. Uses the backups, the change log and, if
+    /// --replaces is set, the previous data directory
     #[arg(long, conflicts_with_all = ["snapshot", "moment", "to_revision", "restore_id"])]
     newest: bool,
     /// Path to the new data directory, which must be empty if it exists [default: NAME.etcd]

@@ -23,7 +23,7 @@ Examples:
       --manifest /etc/kubernetes/manifests/etcd.yaml
   etcd-lifeboat sidecar --image registry.example/etcd-lifeboat:0.1.0 --kubeadm-patch")]
 pub(crate) struct Args {
-    /// Container image for the backup server; it is never pulled
+    /// Container image for the backup server; must already be on the node (imagePullPolicy: Never)
     #[arg(long, value_name = "IMAGE")]
     image: String,
     /// Path to etcd's static pod manifest

@@ -40,7 +40,7 @@ pub(crate) struct Args {
     /// Backup name, `latest`, a backup's directory, a snapshot file, or an off-site backup URL
     #[arg(value_name = "SNAPSHOT")]
     path: PathBuf,
-    /// Backup directory
+    /// Directory that contains the backups
     #[arg(long = "backup-dir", aliases = ["backup-path", "backupPath"], value_name = "DIR", default_value = DEFAULT_ROOT)]
     backup_path: PathBuf,
     /// Verification level. If the file does not end with a SHA-256 checksum, explicitly set this to

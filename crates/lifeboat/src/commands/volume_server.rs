@@ -42,7 +42,7 @@ pub(crate) struct Args {
     kind: RetentionTypeArg,
     #[command(flatten)]
     retention: RetentionArgs,
-    /// Name of this node; the volume's status is reported in its NodeBackup
+    /// Name of this node, used to report the volume's status in the node's NodeBackup
     #[arg(long, value_name = "NAME", env = "NODE_NAME", help_heading = None)]
     node_name: Option<String>,
     /// Copy the existing backups and exit

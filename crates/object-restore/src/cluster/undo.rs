@@ -209,7 +209,7 @@ async fn classify(
             }
             (_, Some(reason)) => plan.stays.push((id.clone(), reason.into())),
             _ if has_claims => {
-                let reason = "deleting it would delete the volumes it owns";
+                let reason = "deleting it would delete the PVCs it owns";
                 plan.stays.push((id.clone(), reason.into()));
             }
             _ => {

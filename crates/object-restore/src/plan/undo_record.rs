@@ -149,7 +149,7 @@ impl UndoRecord {
             ("", "Namespace") => "deleting it would delete everything in it",
             ("", "ServiceAccount") if id.name == "default" => "required in every namespace",
             ("apiextensions.k8s.io", "CustomResourceDefinition") => {
-                "deleting it would delete all objects of this kind"
+                "deleting it would delete all of its custom resources"
             }
             _ if id.is_custom() => "deleting it could cause its operator to delete data",
             _ => return None,

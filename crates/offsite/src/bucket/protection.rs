@@ -220,9 +220,9 @@ impl Bucket<'_> {
                          bucket owner's account, which always has full access"
                     }
                     None => {
-                        "Replace USER with that user's name. Do not use the bucket owner's \
-                         account, which always has full access. On Backblaze B2, use an \
-                         application key without the deleteFiles capability instead"
+                        "Replace USER with the name of the user that uploads backups. Do not use \
+                         the bucket owner's account, which always has full access. On Backblaze \
+                         B2, use an application key without the deleteFiles capability instead"
                     }
                     Some(_) => {
                         "Some providers do not enforce the limit on lock duration, so an \

@@ -20,8 +20,8 @@ pub enum SelectionNotice<'n> {
     #[error("skipped an older off-site backup while resolving `latest`: {0}")]
     Skipped(&'n FetchError),
     #[error(
-        "using the corresponding backup from node {}: {} (revision {})",
-        .0.key.holder.node, .0.backup, .0.revision
+        "using backup {} from node {} (revision {}) instead of the one you specified",
+        .0.backup, .0.key.holder.node, .0.revision
     )]
     Corresponding(&'n OffsiteBackup),
     #[error(
@@ -56,8 +56,8 @@ pub enum SelectionNotice<'n> {
         revision: i64,
     },
     #[error(
-        "warning: this backup was already downloaded, and restoring that download may not bump \
-         the revision far enough. Other off-site backups show that the cluster reached revision \
+        "warning: this backup was downloaded earlier, so the revision bump may be based on \
+         outdated information. Other off-site backups show that the cluster reached revision \
          {seen}. If the restore plan shows a lower starting revision, watch clients \
          could miss changes. In that case, move {path} out of the way and download the \
          backup again"

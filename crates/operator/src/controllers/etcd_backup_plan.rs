@@ -213,7 +213,7 @@ fn next_action(request: &RequestView, jobs: &[&JobView], nodes: &[String]) -> Re
         );
     }
     let mut message = if request.pvc.is_none() {
-        format!("backup succeeded on {done}/{} nodes. ", jobs.len())
+        format!("backup failed on {}/{} nodes. ", failed.len(), jobs.len())
     } else {
         String::new()
     };
@@ -326,7 +326,7 @@ mod tests {
         };
         assert_eq!(*outcome, RequestOutcome::Failed);
         assert!(
-            message.starts_with("backup succeeded on 2/3 nodes"),
+            message.starts_with("backup failed on 1/3 nodes"),
             "{message}"
         );
         assert!(

@@ -220,7 +220,7 @@ async fn apply_objects(
             .await
             .map(|()| format!("DaemonSet {SERVER_DAEMON_SET} is up to date"))
     } else if let Some(problem) = &context.cluster.api_problems.etcd_backup {
-        let message = format!("cannot run backups on this schedule: {problem}");
+        let message = format!("scheduled backups cannot run: {problem}");
         return Ok(StatusUpdate::degraded(
             StatusReason::ApiNotSupported,
             message,

@@ -192,8 +192,8 @@ async fn provision_volumes(
                 let name = set.name_any();
                 let delete = ShellCommand::new("kubectl")
                     .option("-n", &context.cluster.namespace)
-                    .literal("delete statefulset")
-                    .arg(&name)
+                    .literal("delete")
+                    .arg(format!("statefulset/{name}"))
                     .arg(format!("pvc/{}", volume_claim_name(node)));
                 let message = format!(
                     "cannot change the StorageClass, size or access mode of an existing volume. \

@@ -152,7 +152,7 @@ fn reserved_backup_annotation(home: &str, earlier: Option<&str>) -> [Value; 2] {
             "validations": [validation(
                 "variables.now == variables.before",
                 &format!("the annotation {BACKUP_ANNOTATION} is reserved for scheduled backups and \
-                 cannot be set manually; remove it"),
+                 cannot be added, changed or removed manually"),
             )],
         }),
     )

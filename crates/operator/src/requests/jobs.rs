@@ -76,14 +76,18 @@ pub(crate) async fn run(
         }
     }
     let made = nodes.len() - failed.len();
-    let message = format!(
-        "backup completed and verified on {made}/{} nodes (stored in {HOST_BACKUP_DIR}){}",
-        nodes.len(),
-        failed
-            .iter()
-            .map(|what| format!("; {what}"))
-            .collect::<String>()
-    );
+    let total = nodes.len();
+    let message = if failed.is_empty() {
+        format!(
+            "backup completed and verified on {made}/{total} nodes (stored in {HOST_BACKUP_DIR})"
+        )
+    } else {
+        let problems = failed.join("; ");
+        format!(
+            "backup failed on {}/{total} nodes: {problems}",
+            failed.len()
+        )
+    };
     Ok(if failed.is_empty() {
         BackupRequestResult::Completed { name, message }
     } else {

@@ -24,7 +24,7 @@ pub(super) fn advise(facts: &NodeFacts) -> Option<RecoveryAdvice> {
     let mut next = Vec::new();
     if !current.is_empty() {
         if current.iter().any(|alarm| alarm.is_only_member) {
-            text += " The corrupt member is the only one in the cluster, so restore a backup taken \
+            text += " The cluster has only one voting member, so restore a backup taken \
              before the alarm was raised.";
             return Some(advice(text, restore_commands(&[])));
         }

@@ -266,7 +266,7 @@ fn warns_of_disk_older_than_backup() {
     };
     let text = advise(&stood_down(3)).text;
     assert!(text.contains("is older than backup"), "{text}");
-    assert!(text.contains("is at revision 3 at most."), "{text}");
+    assert!(text.contains("data (revision 3 or lower)"), "{text}");
     assert!(text.contains("(revision 100), so"), "{text}");
     let text = advise(&stood_down(100)).text;
     assert!(!text.contains("is older than backup"), "{text}");
@@ -290,7 +290,7 @@ fn unfinished_operation_takes_precedence() {
         RollbackAction::OldMember,
     ));
     assert_eq!(advice.next.len(), 2, "{advice:?}");
-    assert!(advice.text.contains("The next step is"), "{}", advice.text);
+    assert!(advice.text.contains("its next step will be"), "{advice:?}");
     let advice = advise(&unfinished(
         NodeOperation::Join,
         OperationStep::Promote,
@@ -321,7 +321,7 @@ fn unfinished_operation_takes_precedence() {
     // The peers are unreachable, and one of them may have been restored.
     assert_eq!(
         advise(&undone).next,
-        ["etcd-lifeboat cluster-restore --rollback --without MEMBERS-THAT-WERE-NOT-RESTORED"]
+        ["etcd-lifeboat cluster-restore --rollback --without UNRESTORED-MEMBERS"]
     );
     let mut stood_down = unfinished(
         NodeOperation::StandDown,

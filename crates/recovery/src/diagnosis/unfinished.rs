@@ -42,8 +42,8 @@ pub(super) fn unfinished_advice(
         }
         (_, step) => {
             let mut text = format!(
-                "A {begun} operation was started on this node but did not complete. The \
-                 next step is {}.{if_restored}",
+                "A {begun} operation was started on this node but did not complete. When resumed, \
+                 its next step will be {}.{if_restored}",
                 step.description()
             );
             let mut next = vec![format!("{COMMAND} --resume")];
@@ -80,7 +80,7 @@ fn rollback_command(facts: &NodeFacts, unfinished: &UnfinishedOperation) -> Stri
         && facts.peers.iter().any(is_silent);
     ShellCommand::new(COMMAND)
         .flag("--rollback")
-        .flag_if(needs_names, "--without MEMBERS-THAT-WERE-NOT-RESTORED")
+        .flag_if(needs_names, "--without UNRESTORED-MEMBERS")
         .into()
 }
 
@@ -93,10 +93,10 @@ pub fn stale_data_warning(facts: &NodeFacts) -> Option<String> {
     };
     (*revision < backup.revision).then(|| {
         format!(
-            "This node's previous data is older than backup {} (revision {}), so etcd was \
-             probably wiped. The previous data is at revision {revision} at most. Restore the \
-             backup instead of using --rollback. Otherwise, Kubernetes may treat running pods \
-             and other resources as orphaned and delete them. ",
+            "This node's previous data (revision {revision} or lower) is older than backup {} \
+             (revision {}), so etcd was probably wiped. Restore the backup instead of using \
+             --rollback. Otherwise, Kubernetes may treat running pods and other resources as \
+             orphaned and delete them. ",
             backup.name, backup.revision
         )
     })
@@ -124,7 +124,8 @@ fn after_etcd_served(facts: &NodeFacts, unfinished: &UnfinishedOperation) -> (St
         ),
         step => (
             format!(
-                "A {} operation was started on this node but did not complete. The next step is {}.",
+                "A {} operation was started on this node but did not complete. When resumed, its \
+                 next step will be {}.",
                 unfinished.operation.name(),
                 step.description()
             ),

@@ -55,8 +55,9 @@ pub(super) fn describe_best_option(facts: &NodeFacts, best: &RecoveryOption) -> 
         best.source
     );
     if !facts.peers.is_empty() {
-        text += " The other nodes may have more recent data, so run `etcd-lifeboat \
-         cluster-restore` on each of them, then restore on the node with the highest revision.";
+        text += " The other nodes may have more recent data. To check, run `etcd-lifeboat \
+         cluster-restore` without arguments on each of them, then restore on the node with the \
+         highest revision.";
         if let Some(term) = best.raft_term {
             text += &format!(
                 " If the nodes report different Raft terms, choose the node with the \

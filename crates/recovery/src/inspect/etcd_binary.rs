@@ -71,7 +71,7 @@ pub(crate) fn save_if_running(node: &LocalNode, dirs: &MemberDirs, console: &dyn
     {
         console.report(&format!(
             "warning: cannot save a copy of the etcd binary: {error}. Restoring from this \
-             node's disk may not be possible, but you can still restore a backup"
+             node's etcd data directory may not be possible, but you can still restore a backup"
         ));
     }
 }

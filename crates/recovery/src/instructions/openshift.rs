@@ -123,8 +123,8 @@ pub fn restore(
     ));
     steps.push(Instruction::new(
         "On any node that remains NotReady, move the kubelet certificates aside and restart the \
-         kubelet so that it requests new ones. Then list the certificate signing requests, and \
-         review each one before approving it:",
+         kubelet so that it requests new ones. Then, on the restored node, list the certificate \
+         signing requests and review each one before approving it:",
         &[
             "mkdir -p /root/kubelet-pki && mv /var/lib/kubelet/pki/*.pem /root/kubelet-pki/ && systemctl restart kubelet",
             "oc get csr",

@@ -115,15 +115,15 @@ fn cluster_restore_scenarios(platform: Platform, names: &NodeNames<'_>) -> Vec<F
     if !is_single {
         quorum_lost.push(Instruction {
             text: format!(
-                "Run `{}` on each node, and choose the node with the most recent data (on \
-                 disk or in a backup). The following steps assume that you chose {first}; \
-                 adjust the node names as needed.",
+                "Run `{}` without arguments on each control-plane node to find the one with the \
+                 most recent data (in its etcd data directory or a backup). The following steps \
+                 assume that this is {first}; adjust the node names as needed.",
                 cluster_restore::COMMAND
             ),
             commands: Vec::new(),
         });
         quorum_lost.push(cluster_restore::fence_step(format!(
-            "Fence every other node that is still running ({others}):"
+            "Fence the other control-plane nodes ({others}) if they are still running:"
         )));
     }
     quorum_lost.push(restore(format!("Restore on {first}:"), "--newest"));

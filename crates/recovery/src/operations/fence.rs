@@ -45,8 +45,8 @@ pub async fn fence_node(mut node: LocalNode, console: &dyn Console) -> Result<()
     let works = match (advise(&facts).situation, &facts.member) {
         // Leave `had_quorum` unset: the newest backup predates the loss and is safe to restore.
         (NodeSituation::DataLost, _) => {
-            "etcd probably started with an empty database, because its revision is lower than \
-             that of a verified backup. You can restore the missing data after --stand-down \
+            "etcd's revision is lower than that of a verified backup, so etcd probably started \
+             with an empty database. You can restore the missing data after --stand-down \
              completes. "
         }
         (_, MemberState::Quorum { .. }) => {

@@ -19,7 +19,7 @@ pub(super) fn pause_text(node: &LocalNode, journal: &Journal) -> String {
              the restored data immediately.\n\nNodes that joined after the backup was taken \
              are missing from the restored cluster, but their pods may still be running and \
              writing to volumes. Inspect the cluster now, and power off any running node that \
-             is not listed:\n";
+             is missing from the node list:\n";
         text += &lines(&cluster_restore::inspect_commands(
             node.discovered_etcd().platform,
         ));

@@ -78,7 +78,7 @@ fn rollback_refusal(node: &LocalNode, journal: &Journal) -> RecoveryError {
         ),
         NodeOperation::StandDown => problem!(
             "cannot roll back: restarting the old etcd member could cause split brain; no \
-             changes were made. A restore or join operation has already been started on this \
+             changes were made. A restore or join operation was previously started on this \
              node.\nTo rejoin the cluster, run:\n  etcd-lifeboat cluster-restore \
              --join\nAlternatively, restore a backup, or use --from-this-disk to start a new \
              cluster from the previous data in {old}"

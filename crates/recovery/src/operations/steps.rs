@@ -461,7 +461,7 @@ impl OperationRunner<'_> {
                 let etcd = self.node.etcd_component().ok();
                 let or_else = match self.journal.operation {
                     NodeOperation::Join => {
-                        "To stop joining the cluster and leave this node's control plane \
+                        "To abandon the join and leave this node's control plane \
                          stopped, run `etcd-lifeboat cluster-restore --rollback`"
                     }
                     _ => {

@@ -183,10 +183,10 @@ fn expired_kubelet_certificate(root: &Path, now_seconds: u64) -> Option<String> 
             .option("--client-name", "system:node:NODE")
             .redirect(KUBECONFIG);
         format!(
-            "the kubelet cannot start because its client certificate {CERTIFICATE} has \
-             expired. `kubeadm certs renew all` does not renew this certificate. To replace \
-             it, run `{remove}` and `{renew}` (where NODE is this node's name), then \
-             restart the kubelet"
+            "the kubelet will fail the next time it starts because its client certificate \
+             {CERTIFICATE} has expired. `kubeadm certs renew all` does not renew this \
+             certificate. To replace it, run `{remove}` and `{renew}` (where NODE is this \
+             node's name), then restart the kubelet"
         )
     })
 }

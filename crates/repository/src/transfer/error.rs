@@ -22,8 +22,8 @@ pub enum TransferError {
     NoneProven { root: PathBuf },
     #[error(
         "{root} contains no verified backup taken by this node, only imported backups: \
-         {imported}. Take a backup first. If you moved the backup directory, also move its \
-         .repository.json file, which identifies this node's own backups"
+         {imported}. Take a backup first. If you moved the backups from another directory, also \
+         move that directory's .repository.json file, which identifies this node's own backups"
     )]
     OnlyImported { root: PathBuf, imported: String },
     #[error(transparent)]

@@ -134,8 +134,8 @@ pub fn point_in_time_caveats(
     };
     if uncompacted_revisions(source)?.contains(&point.revision) {
         return Ok(vec![format!(
-            "only keys are rolled back to the recovery point. Leases, users and roles are \
-             restored unchanged from the snapshot. Keys whose lease is not in the snapshot \
+            "etcd users, roles and leases are restored as they were when the snapshot was \
+             taken, not as of the recovery point. Keys whose lease is not in the snapshot \
              will expire {EXPIRED_LEASE_TTL_S}s after the restore"
         )]);
     }
@@ -149,8 +149,8 @@ pub fn point_in_time_caveats(
         .is_some()
     {}
     let mut caveats = vec![
-        "the change log records only keys, so etcd users, roles and leases with no attached keys \
-         are restored as they were when the backup was taken"
+        "the change log does not cover etcd users and roles, so they are restored as they were \
+         when the backup was taken. The same applies to leases with no attached keys"
             .to_string(),
     ];
     if !changes.omitted_prefixes().is_empty() {

@@ -38,7 +38,7 @@ const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(600);
 const OOM_SCORE_ADJ: &str = "900";
 
 fn waiting_for_backup_message(name: &str) -> String {
-    format!("waiting to receive Backup/{name} from the API server")
+    format!("Backup/{name} does not exist or has not been received from the API server yet")
 }
 
 /// Makes the kernel kill this process before etcd. In etcd's pod, both start out equally protected.

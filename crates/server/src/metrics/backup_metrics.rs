@@ -307,7 +307,7 @@ impl ServerStatus {
         )?;
         out.gauge(
             "history_backups",
-            "Number of verified backups kept by hourly and daily retention",
+            "Number of verified backups retained as hourly or daily backups",
             number(self.kept.history),
         )?;
         out.gauge(

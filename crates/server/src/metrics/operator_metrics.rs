@@ -124,7 +124,7 @@ impl Collector for OperatorCollector {
         )?;
         out.family(
             "operator_volume_copied",
-            "Whether the node's backups are being copied to its volume",
+            "Whether the node's backup volume is healthy (0 if backups cannot be copied to it)",
             state
                 .volumes
                 .iter()

@@ -7,8 +7,9 @@ use restore::RecoveryTarget;
 #[derive(Debug, Clone, clap::Args)]
 #[command(next_help_heading = "Point-in-time recovery")]
 pub(crate) struct RollForwardArgs {
-    /// Use the state at this time, such as 1h (ago), "yesterday 22:00" or 2026-11-22T03:15:00Z.
-    /// With this flag, `latest` selects the most recent backup before that time
+    /// Use the state as of TIME, such as 1h (one hour ago), "yesterday 22:00" or
+    /// 2026-11-22T03:15:00Z. With this flag, `latest` selects the most recent backup before that
+    /// time
     #[arg(id = "moment", long = "at", alias = "to", value_name = "TIME")]
     time: Option<String>,
     /// Use the state at this etcd revision. With this flag, `latest` selects the most recent backup

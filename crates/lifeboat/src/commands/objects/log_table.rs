@@ -176,8 +176,9 @@ fn row(line: &ResultLine) -> Option<[String; 4]> {
             match ended {
                 Some(life) => describe_reset(life),
                 None => format!(
-                    "gap in the change log: changes since {} are missing",
-                    format_local(*from)
+                    "gap in the change log: changes from {} to {} were not recorded",
+                    format_local(*from),
+                    local(*to)
                 ),
             },
         ]),

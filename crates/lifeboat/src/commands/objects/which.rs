@@ -80,8 +80,8 @@ pub(super) fn parse_time(text: Option<&str>) -> anyhow::Result<Option<Timestamp>
 
 #[derive(Debug, Clone, Default, clap::Args)]
 pub(crate) struct EtcdPrefixArgs {
-    /// Key prefix to read when several API servers share one etcd cluster. Must match the API
-    /// server's --etcd-prefix [default: auto-detected, or /registry]
+    /// Key prefix to read when several Kubernetes clusters share one etcd cluster. Must match the
+    /// API server's --etcd-prefix [default: auto-detected, or /registry]
     #[arg(long, value_name = "PREFIX")]
     etcd_prefix: Option<String>,
 }

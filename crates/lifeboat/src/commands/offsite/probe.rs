@@ -41,8 +41,8 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
             WorstCaseDamage::None => vec![format!("{who} cannot overwrite or delete objects.")],
             WorstCaseDamage::Hidden => vec![format!(
                 "{who} can delete or overwrite backups, but the bucket keeps their previous \
-                 versions. If that happens, recover those versions promptly. The rules from \
-                 `etcd-lifeboat offsite lifecycle` delete noncurrent versions after 32 days."
+                 versions. After an attack, recover those versions promptly, because the rules \
+                 from `etcd-lifeboat offsite lifecycle` delete noncurrent versions after 32 days."
             )],
             WorstCaseDamage::Destroyed => {
                 let software = store.server_software();

@@ -52,7 +52,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
         let clusters = distinct_cluster_ids(&list_backups(&*store, &args.which.to_filter())?);
         if clusters.len() > 1 {
             output::error(&format!(
-                "the node name matches more than one cluster at this destination: {}. \
+                "more than one cluster at this destination has a node with this name: {}. \
                  Select one with --cluster to avoid deleting another cluster's backups",
                 clusters.join(", ")
             ));

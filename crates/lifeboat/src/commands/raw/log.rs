@@ -71,7 +71,7 @@ fn format_change(change: &KeyChange<'_>) -> String {
     let (what, value) = (change_kind(change), change.value);
     let at = change
         .at
-        .map_or_else(|| "at an unknown time".into(), format_local);
+        .map_or_else(|| "unknown time".into(), format_local);
     let before = if change.is_exact || change.at.is_none() {
         ""
     } else {

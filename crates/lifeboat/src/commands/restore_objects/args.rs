@@ -43,8 +43,8 @@ pub(crate) struct Args {
     /// Apply the plan
     #[arg(long)]
     pub(super) yes: bool,
-    /// Also revert objects that still exist. By default, only fields set by users and deployment
-    /// tools are reverted; --overwrite=all also reverts fields written by controllers
+    /// Also revert objects that still exist. --overwrite reverts only fields set by users and
+    /// deployment tools; --overwrite=all also reverts fields written by controllers
     #[arg(long, value_name = "WHAT", num_args = 0..=1, require_equals = true, default_missing_value = "changes")]
     pub(super) overwrite: Option<OverwriteMode>,
     /// Also restore this kind or API group. Some kinds are skipped by default because restoring
@@ -59,9 +59,9 @@ pub(crate) struct Args {
     /// repository. Secrets are omitted
     #[arg(short, long, value_name = "FORMAT", conflicts_with = "yes")]
     pub(super) output: Option<ManifestFormat>,
-    /// Undo the most recent restore run from this machine. To undo a different restore, specify its
-    /// undo file. Deletes the objects that the restore created and reverts those it modified.
-    /// Volumes, namespaces and custom resources are never deleted
+    /// Undo the most recent restore performed from this machine. Deletes the objects that the
+    /// restore created and reverts those it modified. Volumes, namespaces and custom resources are
+    /// never deleted. To undo a different restore, specify its undo file
     #[arg(
         long, value_name = "FILE", num_args = 0..=1, require_equals = true,
         conflicts_with_all = ["what", "namespace", "all_namespaces", "selector", "at", "at_revision", "overwrite", "include", "with_status", "output"]

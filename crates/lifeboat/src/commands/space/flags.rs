@@ -23,7 +23,7 @@ pub(super) struct SpaceFlags {
     /// Skip the confirmation prompt
     #[arg(long, requires = "free")]
     pub(super) yes: bool,
-    /// Maximum time that a member may be unresponsive during defragmentation, in seconds
+    /// Refuse to defragment a member if it could be unresponsive for longer than this many seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 10)]
     pub(super) max_pause: u64,
     /// Confirm that every member's disk has enough free space for defragmentation. Only needed with

@@ -184,8 +184,8 @@ impl SpaceReport {
         text += &self.caveats_text();
         if !self.delete_first.is_empty() {
             text += "\nThe database is full of live objects, so compaction alone will not free \
-                enough space. The following command first deletes nonessential objects, such as \
-                events or policy reports. It asks for confirmation:\n";
+                enough space. To also delete nonessential objects, such as events or policy \
+                reports, run the following (you will be asked to confirm):\n";
             let command = ShellCommand::new(free).options("--delete", &self.delete_first);
             text += &format!("  {command}\n");
             return text;

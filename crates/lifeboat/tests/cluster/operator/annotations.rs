@@ -159,7 +159,7 @@ fn pvc_storage_keeps_verified_backups_that_outlive_the_node() {
     });
     let (holds, _, message) = wait_until("the decision", || volumes_condition(&cluster));
     assert!(
-        !holds && message.contains("only on the nodes' local disks"),
+        !holds && message.contains("storage type auto uses the nodes' local disks"),
         "{message}"
     );
 
@@ -204,7 +204,7 @@ fn pvc_storage_keeps_verified_backups_that_outlive_the_node() {
         holds.then_some(message)
     });
     assert!(
-        message.contains("delete statefulset etcd-backup-volume-node-1"),
+        message.contains("delete statefulset/etcd-backup-volume-node-1"),
         "{message}"
     );
     annotate(&cluster, &["lifeboat.etcd.io/volume-size=1Gi"]);
@@ -491,7 +491,7 @@ provisioner: csi.cloud.example
     wait_until("newer backups", || (kept(&cluster) != before).then_some(()));
     // The annotation overrides the flag.
     annotate(&cluster, &["lifeboat.etcd.io/storage=hostPath"]);
-    wait_for("(storage type: hostPath)");
+    wait_for("storage type hostPath uses the nodes' local disks");
 }
 
 #[test]

@@ -185,7 +185,7 @@ fn request_yields_a_verified_backup_or_a_reason() {
     cluster.apply(&request("broken", ""));
     let message = wait_for(&cluster, "broken", "BackupFailed");
     assert!(
-        message.starts_with("backup succeeded on 2/3 nodes. Job broken-node-2 on node node-2: "),
+        message.starts_with("backup failed on 1/3 nodes. Job broken-node-2 on node node-2: "),
         "{message}"
     );
     assert!(message.contains("exit code 1: error: "), "{message}");

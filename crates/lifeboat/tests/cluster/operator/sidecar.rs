@@ -192,7 +192,7 @@ fn sidecar_follows_edits_and_survives_an_api_server_outage() {
     wait_until("that it makes no backups", || {
         let log = sidecar.log();
         let times = log
-            .matches("not taking backups: waiting to receive Backup/default")
+            .matches("not taking backups: Backup/default does not exist or has not been received")
             .count();
         (times == 2).then_some(())
     });

@@ -482,7 +482,7 @@ fn systemd_etcd_recovers_from_disk_by_joining_and_from_a_backup() {
     assert_eq!(machines.situation(1), "stood-down");
     let said = machines.refused(1, "--rollback");
     assert!(
-        said.contains("A restore or join operation has already been started on this node"),
+        said.contains("A restore or join operation was previously started on this node"),
         "{said}"
     );
     let flags = machines.ok(1, "grep -o -e '--members .*' /root/given-up");

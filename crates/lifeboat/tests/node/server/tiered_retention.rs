@@ -220,7 +220,7 @@ fn tiered_backups_are_removed_first_when_space_is_short() {
     }
     assert_eq!(agent.terminate(), Some(0));
     let log = agent.log();
-    let removed_early = "before its hourly or daily retention expired";
+    let removed_early = "before its retention period expired";
     assert!(log.contains(removed_early), "{log}");
     // The change log has an even lower priority when space is short, so it may warn.
     let is_warning = |line: &&str| line.contains(" WARN ") && !line.contains("change log");

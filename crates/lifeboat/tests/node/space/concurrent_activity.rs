@@ -244,7 +244,7 @@ fn other_alarm_during_the_watch_is_reported_correctly() {
     let command = space(&server, dir.path(), &["--free", "--yes", "--watch-for=1m"]);
     let (_, log) = interrupted(
         command,
-        |line| line.contains("is accepting writes again"),
+        |line| line.contains("is accepting writes; monitoring alarms"),
         |_| server.client().raise_corrupt(id),
     );
     assert!(log.contains("has a CORRUPT alarm"), "{log}");

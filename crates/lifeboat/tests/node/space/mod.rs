@@ -553,7 +553,7 @@ fn a_program_that_fills_etcd_again_is_noticed() {
     // This is the last line before the command watches for the alarm.
     let (_, log) = interrupted(
         command,
-        |line| line.contains("is accepting writes again"),
+        |line| line.contains("is accepting writes; monitoring alarms"),
         |_| fill_up(&server, KEYS),
     );
     assert!(log.contains("exceeded its quota again"), "{log}");

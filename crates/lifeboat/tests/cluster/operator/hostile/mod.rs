@@ -152,7 +152,9 @@ fn requester_cannot_affect_other_backups() {
         assert!(!output.status.success(), "{backup:.20}");
         let said = told(&output);
         assert!(
-            said.contains("is reserved for scheduled backups and cannot be set manually"),
+            said.contains(
+                "is reserved for scheduled backups and cannot be added, changed or removed manually"
+            ),
             "{said:.300}"
         );
     }

@@ -95,7 +95,7 @@ fn incompatible_etcdbackup_crd_falls_back_to_jobs() {
         holds.then_some(message)
     });
     assert!(
-        message.contains("cannot run backups on this schedule"),
+        message.contains("scheduled backups cannot run"),
         "{message}"
     );
 
@@ -142,7 +142,11 @@ fn incompatible_etcdbackup_crd_falls_back_to_jobs() {
         &cluster,
         &["request-backup", "--node", &cluster.nodes()[0].name],
     );
-    assert!(told(&one).contains("1/1 nodes"), "{}", told(&one));
+    assert!(
+        told(&one).contains("verified on 1/1 nodes"),
+        "{}",
+        told(&one)
+    );
     let none = run_as_admin(&cluster, &["request-backup", "--pvc-name", "x"]);
     assert_eq!(none.status.code(), Some(1));
     assert!(told(&none).contains("omit --pvc-name"), "{}", told(&none));
