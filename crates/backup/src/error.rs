@@ -156,7 +156,9 @@ impl BackupRunError {
     pub fn reason(&self) -> FailureReason {
         match self {
             BackupRunError::Member(_) | BackupRunError::Defragmentation => FailureReason::Member,
-            BackupRunError::Repository(error) if error.is_disk_full() => FailureReason::InsufficientSpace,
+            BackupRunError::Repository(error) if error.is_disk_full() => {
+                FailureReason::InsufficientSpace
+            }
             BackupRunError::Repository(RepositoryError::Locked { .. }) => FailureReason::Locked,
             BackupRunError::Repository(_) => FailureReason::Repository,
             BackupRunError::Learner { .. } => FailureReason::Learner,

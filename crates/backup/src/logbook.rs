@@ -89,7 +89,10 @@ fn new_incarnation_cause(event: &BackupRunEvent) -> Option<IncarnationCause> {
 
 /// Excludes stops and lock conflicts: a run that waits for another one retries constantly.
 fn is_failure(error: &BackupRunError) -> bool {
-    !matches!(error.reason(), FailureReason::Stopped | FailureReason::Locked)
+    !matches!(
+        error.reason(),
+        FailureReason::Stopped | FailureReason::Locked
+    )
 }
 
 fn incarnation_event(because: IncarnationCause, backup: &BackupEvent) -> LogbookEvent {

@@ -10,7 +10,7 @@
 //! would also flush all other dirty pages on a disk that etcd may share.
 
 use super::error::BackupRunError;
-use super::notes::{PendingReclaim, PersistentRunState};
+use crate::run_state::{PendingReclaim, PersistentRunState};
 use disk::direct_read::BTRFS_SUPER_MAGIC;
 use disk::progress::SharedMonitor;
 use jiff::Timestamp;

@@ -8,9 +8,9 @@
 //! of CPU time and the SHA-256 trailer takes 0.9 s.
 
 use super::error::{BackupRunError, write_error};
-use super::notes::PersistentRunState;
 use super::read_back;
 use super::snapshot_writer::WrittenSnapshot;
+use crate::run_state::PersistentRunState;
 use disk::DiskWatchdog;
 use disk::progress::SharedMonitor;
 use disk::scratch_file;

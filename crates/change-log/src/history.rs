@@ -1,8 +1,8 @@
 //! Queries the log for the versions and deletions of keys, and for their state at a revision.
 
-use crate::marks::Marks;
 use crate::merged_segments::{IndexedSegmentError, MergedRecords};
 use crate::record::{LogRecord, LogRecordKind};
+use crate::revision_marks::Marks;
 use crate::{LogPosition, RevisionMark, Segment, SegmentName};
 use etcd_file::mvcc::Revision;
 use jiff::{SignedDuration, Timestamp};

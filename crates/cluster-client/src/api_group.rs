@@ -2,7 +2,7 @@
 
 use crate::crd_schema::is_served;
 use crate::legacy_crds::leftover_crds;
-use crate::lenient::Lenient;
+use crate::lenient_decode::Lenient;
 use crate::names::is_managed_by_us;
 use cluster_api::api_group::ApiGroup;
 use cluster_api::resources::{Backup, EtcdBackup};

@@ -2,8 +2,8 @@
 
 use crate::api_group::{OPENSHIFT_CONFIG, read_group};
 use crate::crd_schema::{CrdProblems, LegacyCrdState, is_served, read_legacy_crds};
-use crate::lenient;
-use crate::lenient::Lenient;
+use crate::lenient_decode;
+use crate::lenient_decode::Lenient;
 use crate::names::CONTROL_PLANE_ROLE_LABELS;
 use crate::operator_namespace;
 use crate::watch::stream::watch_objects;
@@ -149,7 +149,7 @@ async fn control_plane_node(client: &Client) -> Result<Option<Node>, kube::Error
     let some = ListParams::default().limit(10);
     let labelled = CONTROL_PLANE_ROLE_LABELS.map(|role| some.clone().labels(role));
     for params in labelled.into_iter().chain([some]) {
-        let (found, _) = lenient::list(&nodes, &params).await?;
+        let (found, _) = lenient_decode::list(&nodes, &params).await?;
         if let Some(node) = found.into_iter().next() {
             return Ok(Some(node));
         }

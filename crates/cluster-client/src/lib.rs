@@ -17,7 +17,7 @@ mod env_settings;
 pub mod error;
 pub mod lease;
 pub mod legacy_crds;
-pub mod lenient;
+pub mod lenient_decode;
 pub mod metrics_access;
 pub mod names;
 pub mod node_backups;

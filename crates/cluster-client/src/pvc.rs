@@ -1,6 +1,6 @@
 //! Checks the PersistentVolumeClaim that a `Backup` or `EtcdBackup` refers to.
 
-use super::lenient::Lenient;
+use crate::lenient_decode::Lenient;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::Client;
 use kube::api::Api;

@@ -16,23 +16,23 @@
 //! - [`wire`]: protobuf encoding.
 
 // Other projects can use this crate to read these formats, so every public item is documented.
+mod access_error;
 pub mod bolt;
 pub mod check;
-mod failure;
 pub mod finding;
 pub mod keyspace;
-pub mod later_state;
 pub mod membership;
 pub mod mvcc;
 pub mod new_cluster;
 pub mod raft;
 mod read_at;
+pub mod roll_forward;
 mod scratch;
 pub mod snapshot_file;
 pub mod sorter;
 pub mod wire;
 
-pub use failure::{FileAccessError, Progress};
+pub use access_error::{FileAccessError, Progress};
 pub(crate) use read_at::ReadAhead;
 pub use read_at::{FilePrefix, ReadAt};
 pub use scratch::{Scratch, ScratchSource};

@@ -4,7 +4,7 @@
 use crate::bolt::{BoltRewrite, BucketEntries, RewriteError};
 use crate::membership::{MemberIdentity, StoredMember};
 use crate::mvcc::buckets::{KEY_BUCKET, META_BUCKET};
-use crate::mvcc::start::NO_SPACE;
+use crate::mvcc::startup_checks::NO_SPACE;
 use crate::mvcc::{RecordKey, Revision, RevisionError};
 use serde::Deserialize;
 
@@ -126,7 +126,7 @@ pub fn read_database_info(
     let (mut corrupt, mut has_no_space) = (Vec::new(), false);
     for key in rewrite.read(ALARM)?.keys() {
         let (member, alarm) =
-            crate::mvcc::start::parse_alarm(key).map_err(|_| DatabaseInfoError::Alarm)?;
+            crate::mvcc::startup_checks::parse_alarm(key).map_err(|_| DatabaseInfoError::Alarm)?;
         if alarm == CORRUPT {
             corrupt.push(member);
         }
@@ -180,7 +180,12 @@ pub fn apply_cluster_changes(
     }
     let mut alarms = rewrite.read(ALARM)?;
     let before = alarms.len();
-    alarms.retain(|key, _| !matches!(crate::mvcc::start::parse_alarm(key), Ok((_, NO_SPACE))));
+    alarms.retain(|key, _| {
+        !matches!(
+            crate::mvcc::startup_checks::parse_alarm(key),
+            Ok((_, NO_SPACE))
+        )
+    });
     if alarms.len() < before {
         rewrite.replace(ALARM, alarms)?;
     }
@@ -208,7 +213,7 @@ pub fn has_alarm(rewrite: &BoltRewrite<'_, '_>, member_id: u64) -> Result<bool, 
     let alarms = rewrite.read(ALARM)?;
     let mut alarms = alarms
         .keys()
-        .map(|key| crate::mvcc::start::parse_alarm(key));
+        .map(|key| crate::mvcc::startup_checks::parse_alarm(key));
     Ok(alarms.any(|alarm| alarm.is_ok_and(|(member, _)| member == member_id)))
 }
 

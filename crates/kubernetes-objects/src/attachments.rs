@@ -1,6 +1,6 @@
 //! Finds out which volumes are attached to which nodes.
 
-use crate::values::attachment_target;
+use crate::stored_fields::attachment_target;
 use etcd_file::ReadAt;
 use etcd_file::keyspace::{KeyFilter, KeyspaceError, map_newest_values};
 use std::collections::BTreeSet;

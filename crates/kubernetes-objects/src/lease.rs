@@ -1,6 +1,6 @@
 //! Reads node Leases, which each kubelet renews every 10 s.
 
-use crate::values::protobuf_message;
+use crate::stored_fields::protobuf_message;
 use etcd_file::wire::{first_field, first_number};
 
 /// Key prefixes of node Leases: the default, and OpenShift's.

@@ -22,7 +22,7 @@ mod restore_review;
 pub mod selection;
 mod selector;
 pub mod stored;
-mod values;
+mod stored_fields;
 mod yaml;
 
 pub use attachments::{VolumeAttachment, volume_attachments};
@@ -35,7 +35,7 @@ pub use lost_objects::{describe_loss, is_user_change, loss_rank};
 pub use resource::{ResourceType, built_in_resources, kubectl_name};
 pub use restore_review::{RestoreReview, ReviewConcern, ReviewRecordRef};
 pub use selector::{InvalidSelector, Selector};
-pub use values::{
+pub use stored_fields::{
     created_at, is_terminating, last_writer, node_addresses, object_uid, volume_handle, written_at,
     written_by,
 };

@@ -10,6 +10,8 @@ mod commands;
 use clap::{CommandFactory, Parser, Subcommand};
 use cli::version::VERSION;
 use cli::{exit_code, help, output};
+use commands::objects::object_history;
+use commands::objects::raw::restore_keys;
 use commands::{
     backup, backup_server, cluster_restore, completions, diff, hold, list, logbook, man_pages,
     prune, restore, send_backup, space, verify,
@@ -65,7 +67,7 @@ enum Command {
     Hold(hold::Args),
     List(list::Args),
     #[command(name = "history", alias = "log")]
-    Log(Box<commands::objects::log::Args>),
+    Log(Box<object_history::Args>),
     Logbook(logbook::Args),
     #[cfg(feature = "kubernetes")]
     Manifests(manifests::Args),
@@ -82,7 +84,7 @@ enum Command {
     #[command(hide = true)]
     RequestBackup(request_backup::Args),
     Restore(restore::Args),
-    RestoreKeys(Box<commands::raw::restore_keys::Args>),
+    RestoreKeys(Box<restore_keys::Args>),
     #[cfg(feature = "kubernetes")]
     Runbook(runbook::Args),
     Diff(diff::Args),
@@ -285,7 +287,7 @@ fn main() -> ExitCode {
         Command::Get(args) => commands::objects::get::run(*args),
         Command::Hold(args) => hold::run(args),
         Command::List(args) => list::run(args),
-        Command::Log(args) => commands::objects::log::run(*args),
+        Command::Log(args) => object_history::run(*args),
         Command::Logbook(args) => logbook::run(args),
         #[cfg(feature = "kubernetes")]
         Command::Manifests(args) => manifests::run(args),
@@ -299,7 +301,7 @@ fn main() -> ExitCode {
         #[cfg(feature = "kubernetes")]
         Command::RequestBackup(args) => request_backup::run(args),
         Command::Restore(args) => restore::run(args),
-        Command::RestoreKeys(args) => commands::raw::restore_keys::run(*args),
+        Command::RestoreKeys(args) => restore_keys::run(*args),
         #[cfg(feature = "kubernetes")]
         Command::Runbook(args) => runbook::run(args),
         Command::SendBackup(args) => send_backup::run(args),

@@ -12,10 +12,10 @@
 
 pub mod bucket;
 pub mod catalog;
+pub mod decryption_marker;
 pub mod download;
 pub mod encryption;
 pub mod format;
-pub mod key_marker;
 pub mod lifecycle;
 mod mount_check;
 mod pack_state;

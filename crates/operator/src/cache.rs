@@ -4,7 +4,7 @@
 use crate::state::SharedOperatorState;
 use cluster_api::api_group::ApiGroup;
 use cluster_api::resources::{Backup, EtcdBackup, NodeBackup};
-use cluster_client::lenient::Lenient;
+use cluster_client::lenient_decode::Lenient;
 use cluster_client::names::CONTROL_PLANE_ROLE_LABELS;
 use cluster_client::names::{CRON_APP, JOB_APP, SERVER_APP, VOLUME_APP};
 use cluster_client::watch::backoff::WatchErrorLog;

@@ -5,8 +5,8 @@ use crate::objects::pod::{
 };
 use crate::objects::volume_set::volume_claim_name;
 use cluster_client::api_error_message;
-use cluster_client::lenient;
-use cluster_client::lenient::Lenient;
+use cluster_client::lenient_decode;
+use cluster_client::lenient_decode::Lenient;
 use cluster_client::names::{
     AGENT_ACCOUNT, BACKUP_VOLUME, NODE_ANNOTATION, SERVER_APP, SERVER_DAEMON_SET, VOLUME_CONTAINER,
     VOLUME_MOUNT,
@@ -41,7 +41,7 @@ pub(crate) async fn find_claim(
 ) -> Result<Option<String>, kube::Error> {
     let name = volume_claim_name(node);
     let claims: Api<Lenient<PersistentVolumeClaim>> = Api::namespaced(client.clone(), namespace);
-    let claim = lenient::get(&claims, &name).await?;
+    let claim = lenient_decode::get(&claims, &name).await?;
     let is_of_node = |claim: &PersistentVolumeClaim| {
         let of = claim.annotations().get(NODE_ANNOTATION);
         of.is_some_and(|of| of == node)
@@ -55,7 +55,7 @@ pub(crate) async fn unfenced_reason(
     node: &str,
 ) -> Result<Option<String>, kube::Error> {
     let nodes: Api<Lenient<Node>> = Api::all(client.clone());
-    let Some(found) = lenient::get(&nodes, node).await? else {
+    let Some(found) = lenient_decode::get(&nodes, node).await? else {
         return Ok(None);
     };
     let status = found.status.unwrap_or_default();
@@ -87,7 +87,9 @@ pub(crate) async fn create(
     let failed = |error: kube::Error| ReaderError(api_error_message(&error));
     let sets: Api<Lenient<DaemonSet>> = Api::namespaced(client.clone(), namespace);
     let of_servers = ListParams::default().labels(&format!("app={SERVER_APP}"));
-    let (sets, _) = lenient::list(&sets, &of_servers).await.map_err(failed)?;
+    let (sets, _) = lenient_decode::list(&sets, &of_servers)
+        .await
+        .map_err(failed)?;
     let set = sets
         .iter()
         .find(|set| set.name_any().starts_with(SERVER_DAEMON_SET));

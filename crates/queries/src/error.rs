@@ -1,12 +1,12 @@
 //! Defines the errors of queries that read local backups.
 
-use crate::line::DID_NOT_EXIST;
 use crate::query::BEFORE_DELETION;
-use history::state_view::StateViewError;
+use crate::result_line::DID_NOT_EXIST;
 use jiff::Timestamp;
 use kubernetes_objects::ENCRYPTION_CONFIGURATION;
 use repository::directory::RepositoryError;
 use restore::RestoreError;
+use state_view::StateViewError;
 use std::io;
 use std::path::PathBuf;
 

@@ -8,12 +8,12 @@
 //! - [`raw`]: queries for plain etcd keys.
 
 mod error;
-pub mod line;
 pub mod local;
 mod query;
 pub mod raw;
 #[cfg(feature = "kubernetes")]
 pub mod remote;
+pub mod result_line;
 mod warning;
 
 pub use error::QueryError;

@@ -1,6 +1,6 @@
 //! Defines the queries and the interface that answers them.
 
-use crate::line::{ResultLine, TopReport};
+use crate::result_line::{ResultLine, TopReport};
 use jiff::Timestamp;
 use kubernetes_objects::Selector;
 use std::ops::ControlFlow;

@@ -5,12 +5,12 @@ use crate::local::catch_up::catch_up;
 use crate::warning::{QueryWarning, WarningHandler};
 use disk::scratch_file::ScratchDir;
 use etcd_file::sorter::{SortedRecords, Sorter, descending};
-use history::state_view::{
-    ChangeHistory, HistoryGap, KeyChange, KeyScope, PastKeyValue, RequestedPoint, StateView,
-};
 use jiff::Timestamp;
 use repository::directory::Repository;
 use restore::RestoreSource;
+use state_view::{
+    ChangeHistory, HistoryGap, KeyChange, KeyScope, PastKeyValue, RequestedPoint, StateView,
+};
 use std::io;
 use std::ops::ControlFlow;
 use std::path::Path;

@@ -1,6 +1,6 @@
 //! Defines the warnings and progress messages that queries report while they run.
 
-use crate::line::earlier_state_warning;
+use crate::result_line::earlier_state_warning;
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;

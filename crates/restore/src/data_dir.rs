@@ -5,12 +5,12 @@ use super::error::RestoreError;
 use super::owner;
 use super::plan::RestorePlan;
 use super::settings::RestoreSettings;
+use crate::copy_database::{CopyMethod, clone_or_copy};
 use crate::leftovers;
 use crate::leftovers::{
     CompletedRestore, MEMBER, MEMBER_NEW, RESTORE_METADATA_FILE, RestoreMetadata, files_in,
     staged_segment_path,
 };
-use crate::place_database::{CopyMethod, clone_or_copy};
 use crate::point_in_time::roll_forward::move_to_recovery_point;
 use crate::verify::{VerificationMethod, verify_against_source};
 use disk::durable_file;

@@ -11,6 +11,7 @@
 //! - `write_snapshot`: writes a snapshot for other tools to restore.
 //! - `diff`: shows what a restore would change.
 
+mod copy_database;
 mod data_dir;
 pub mod data_dir_lock;
 mod database;
@@ -20,12 +21,11 @@ mod error;
 pub mod etcd_log;
 mod leftovers;
 pub mod new_cluster;
-pub mod newest;
+pub mod newest_source;
 mod objects;
 mod old_data_dir;
 pub mod options;
 mod owner;
-mod place_database;
 mod plan;
 mod point_in_time;
 mod random;
@@ -48,6 +48,7 @@ pub use data_dir::{RestoreOutcome, restore};
 
 pub use data_dir_lock::is_locked;
 
+pub use copy_database::CopyMethod;
 pub use diff::compare::{ChangedKey, DiffSide, KeyRecord, KeyspaceDiff, WalReplaySummary};
 pub use diff::report::{DiffSummary, DiffTotals, DiffWriteError, display_kind, write_diff_json};
 pub use error::RestoreError;
@@ -55,7 +56,6 @@ pub use leftovers::{RESTORE_METADATA_FILE, restored_cluster_id};
 pub use objects::{cluster_uid, read_stored_value, read_stored_values, read_volume_attachments};
 pub use old_data_dir::StoppedMember;
 pub use options::{BackupSelection, MemberFiles, RecoveryOptions};
-pub use place_database::CopyMethod;
 pub use plan::{RestorePlan, SourceCheckOptions, plan_restore};
 pub use point_in_time::describe::format_utc_and_local;
 pub use point_in_time::find::{resolve_recovery_point, restorable_ranges};

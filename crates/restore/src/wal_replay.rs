@@ -11,10 +11,10 @@
 use super::database::{rewrite_pages, write_rewritten_pages};
 use super::error::RestoreError;
 use super::source::RestoreSource;
+use crate::copy_database::clone_or_copy;
 use crate::data_dir_lock::{DB_FILE, SNAP_DIR};
 use crate::database_facts::read_database_info;
 use crate::etcd_log::FailureCauseFinder;
-use crate::place_database::clone_or_copy;
 use crate::wal_files::WAL_DIR;
 use disk::durable_file;
 use disk::progress::ProgressMonitor;

@@ -3,10 +3,8 @@
 //! A first pass reads the few objects that determine the current version and which other objects
 //! matter, so that the second pass does not need to keep objects in memory.
 
-use crate::answer::UpgradeReport;
-use crate::backends::Backends;
-use crate::budgets::Budgets;
 use crate::certificates;
+use crate::disruption_budgets::Budgets;
 use crate::etcd::EtcdUpgradeState;
 use crate::finding::{
     BOOTSTRAP_TOKEN, Certainty, FailurePhase, NameSample, UpgradeFinding, sort_findings,
@@ -14,15 +12,18 @@ use crate::finding::{
 use crate::flags::{Flags, KUBELET_FLAGS, is_rancher_config};
 use crate::legacy_crds;
 use crate::nodes::Nodes;
+use crate::observed_object::ObservedObject;
 use crate::policies::Policies;
 use crate::releases::releases;
-use crate::seen::ObservedObject;
-use crate::stored::StoredVersions;
+use crate::removed_api_clients;
+use crate::removed_api_clients::Writers;
+use crate::report::UpgradeReport;
+use crate::service_endpoints::Backends;
+use crate::storage_versions::StoredVersions;
 use crate::upgrade::{Distribution, Upgrade, bundled_etcd};
 use crate::version::{EtcdVersion, KubernetesVersion, VersionError};
 use crate::volumes::Volumes;
 use crate::webhooks::{KUBE_SYSTEM, NODE_LEASES, RESTART_GRACE_PERIOD, Webhooks};
-use crate::writers::{self, Writers};
 use jiff::Timestamp;
 use std::collections::BTreeMap;
 
@@ -172,7 +173,7 @@ impl UpgradeChecker {
             || Policies::wants(seen)
             || Volumes::wants(seen, &self.upgrade)
             || self.survey.backends.wants(seen)
-            || writers::wants(seen, &self.upgrade)
+            || removed_api_clients::wants(seen, &self.upgrade)
     }
 
     pub fn observe(&mut self, seen: &ObservedObject<'_>) {
@@ -185,7 +186,7 @@ impl UpgradeChecker {
             self.policies.observe(seen);
             self.volumes.observe(seen);
             self.survey.backends.observe(seen);
-            if writers::wants(seen, &self.upgrade) {
+            if removed_api_clients::wants(seen, &self.upgrade) {
                 self.writers.observe(seen);
             }
         }

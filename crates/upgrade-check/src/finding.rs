@@ -1,6 +1,6 @@
 //! Defines findings and the names of the checks.
 
-use crate::seen::truncate_name;
+use crate::observed_object::truncate_name;
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::fmt::{Display, Formatter};

@@ -5,8 +5,8 @@
 //! configuration from ConfigMaps, while k3s and RKE2 keep their own files.
 
 use crate::finding::{Certainty, ETCD_FLAGS, FEATURE_GATES, FLAGS, FailurePhase, UpgradeFinding};
+use crate::observed_object::ObservedObject;
 use crate::releases::releases;
-use crate::seen::ObservedObject;
 use crate::upgrade::{Distribution, InstallsEtcd, Upgrade};
 use crate::version::{EtcdVersion, KubernetesVersion};
 use serde_json::Value;

@@ -5,7 +5,7 @@
 //! a spec that lacks a stored version, so a release that ships only `v1` cannot be applied.
 
 use crate::finding::{Certainty, FailurePhase, LEGACY_CRDS, UpgradeFinding};
-use crate::seen::ObservedObject;
+use crate::observed_object::ObservedObject;
 
 /// etcd-lifeboat also creates these on clusters that are not OpenShift.
 pub(crate) const NAMES: [&str; 2] = [

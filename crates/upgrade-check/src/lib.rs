@@ -10,9 +10,6 @@
 //! - `version`, `upgrade`: the current and target versions.
 //! - `finding`, `answer`: the results.
 
-mod answer;
-mod backends;
-mod budgets;
 mod certificates;
 mod check;
 mod etcd;
@@ -22,21 +19,24 @@ mod legacy_crds;
 mod nodes;
 mod policies;
 mod releases;
-mod seen;
 mod selector;
-mod stored;
 mod upgrade;
 mod version;
 mod volumes;
 mod webhooks;
-mod writers;
 
+mod disruption_budgets;
+mod observed_object;
+mod removed_api_clients;
+mod report;
+mod service_endpoints;
+mod storage_versions;
 #[cfg(test)]
 mod tests;
 
-pub use answer::{UpgradeReport, merge_reports};
 pub use check::{UpgradeCheckInput, UpgradeChecker, UpgradeSurvey};
 pub use etcd::{EtcdMemberSummary, EtcdUpgradeState};
 pub use finding::{BOOTSTRAP_TOKEN, Certainty, DISRUPTION_BUDGETS, FailurePhase, UpgradeFinding};
-pub use seen::ObservedObject;
+pub use observed_object::ObservedObject;
+pub use report::{UpgradeReport, merge_reports};
 pub use version::{KubernetesVersion, VersionError};

@@ -4,7 +4,7 @@ use crate::finding::{
     CGROUP_V1, Certainty, FailurePhase, NOT_READY, NameSample, OLD_KUBELETS, OLD_RUNTIMES,
     UpgradeFinding,
 };
-use crate::seen::{ObservedObject, truncate_name};
+use crate::observed_object::{ObservedObject, truncate_name};
 use crate::upgrade::{Distribution, Upgrade};
 use crate::version::KubernetesVersion;
 use jiff::{SignedDuration, Timestamp};

@@ -2,7 +2,7 @@
 //! Their expressions are not evaluated.
 
 use crate::finding::{ADMISSION_POLICIES, Certainty, FailurePhase, UpgradeFinding};
-use crate::seen::{ObservedObject, truncate_name};
+use crate::observed_object::{ObservedObject, truncate_name};
 use crate::webhooks::matches_roles;
 use std::collections::BTreeSet;
 

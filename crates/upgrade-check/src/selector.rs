@@ -1,6 +1,6 @@
 //! Evaluates label selectors in their JSON form.
 
-use crate::seen::array_at;
+use crate::observed_object::array_at;
 use serde_json::Value;
 
 /// Returns whether a selector matches these labels (kubernetes/apimachinery:

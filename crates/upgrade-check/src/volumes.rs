@@ -1,7 +1,7 @@
 //! Finds pods that use removed volume plugins, and terminating claims that a drain would delete.
 
 use crate::finding::{Certainty, FailurePhase, NameSample, UpgradeFinding, VOLUMES};
-use crate::seen::{ObservedObject, array_at};
+use crate::observed_object::{ObservedObject, array_at};
 use crate::upgrade::Upgrade;
 use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeMap;

@@ -5,10 +5,10 @@
 //! its Node even if it exists (`pkg/kubelet/kubelet_node_status.go`). kubeadm waits for the
 //! control-plane pods.
 
-use crate::backends::{BackendState, Backends, ServiceRef, describe_problem};
 use crate::finding::{API_SERVICES, Certainty, FailurePhase, UpgradeFinding, WEBHOOKS};
-use crate::seen::{ObservedObject, array_at, truncate_name};
+use crate::observed_object::{ObservedObject, array_at, truncate_name};
 use crate::selector::selects;
+use crate::service_endpoints::{BackendState, Backends, ServiceRef, describe_problem};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
 use std::collections::BTreeMap;

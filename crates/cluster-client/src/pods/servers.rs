@@ -5,8 +5,8 @@
 
 use crate::cluster_info::read_namespace;
 use crate::error::ApiError;
-use crate::lenient;
-use crate::lenient::Lenient;
+use crate::lenient_decode;
+use crate::lenient_decode::Lenient;
 use crate::names::volume_set_name;
 use crate::names::{
     ETCD_POD_LABELS, ETCD_POD_NAMESPACE, SERVER_APP, SERVER_CONTAINER,
@@ -40,7 +40,7 @@ pub async fn find_server_pod(client: &Client, node: &str) -> Result<Option<Serve
         }
     };
     let sets: Api<Lenient<DaemonSet>> = Api::namespaced(client.clone(), namespace);
-    let (sets, _) = lenient::list(&sets, &of_servers)
+    let (sets, _) = lenient_decode::list(&sets, &of_servers)
         .await
         .map_err(failed("backup server DaemonSets"))?;
     let owners: Vec<_> = sets
@@ -49,7 +49,7 @@ pub async fn find_server_pod(client: &Client, node: &str) -> Result<Option<Serve
         .filter_map(ResourceExt::uid)
         .collect();
     let pods: Api<Lenient<Pod>> = Api::namespaced(client.clone(), namespace);
-    let (pods, _) = lenient::list(&pods, &of_servers)
+    let (pods, _) = lenient_decode::list(&pods, &of_servers)
         .await
         .map_err(failed("backup server pods"))?;
     if let Some(pod) = pods
@@ -78,7 +78,7 @@ fn server_container(pod: &Pod) -> &'static str {
 async fn find_sidecar(client: &Client, node: &str) -> Result<Option<ServerPod>, ApiError> {
     let pods: Api<Lenient<Pod>> = Api::namespaced(client.clone(), ETCD_POD_NAMESPACE);
     let of_etcd = ListParams::default().labels(ETCD_POD_LABELS);
-    let pods = match lenient::list(&pods, &of_etcd).await {
+    let pods = match lenient_decode::list(&pods, &of_etcd).await {
         Ok((pods, _)) => pods,
         Err(kube::Error::Api(status)) if status.code == 403 => Vec::new(),
         Err(error) => {
@@ -118,7 +118,7 @@ pub async fn find_volume_pod(
 ) -> Result<Option<ServerPod>, kube::Error> {
     let name = format!("{}-0", volume_set_name(node));
     let pods: Api<Lenient<Pod>> = Api::namespaced(client.clone(), namespace);
-    let pod = lenient::get(&pods, &name).await?;
+    let pod = lenient_decode::get(&pods, &name).await?;
     let runs = pod.is_some_and(|pod| {
         let status = pod.status.clone().unwrap_or_default();
         // Check readiness, because the phase does not change when a node is lost.
@@ -158,7 +158,7 @@ fn is_running_server(pod: &Pod, node: &str, owners: &[String]) -> bool {
 /// Returns the nodes that have a `NodeBackup`, ordered by their latest backup, newest first.
 pub async fn list_backup_nodes(client: &Client) -> Result<Vec<String>, ApiError> {
     let all: Api<Lenient<NodeBackup>> = Api::all(client.clone());
-    let (mut all, _) = match lenient::list(&all, &ListParams::default()).await {
+    let (mut all, _) = match lenient_decode::list(&all, &ListParams::default()).await {
         // The CRD is not installed.
         Err(kube::Error::Api(status)) if status.code == 404 => return Ok(Vec::new()),
         listed => listed.map_err(|error| ApiError::new("list NodeBackups", &error))?,
@@ -175,7 +175,7 @@ pub async fn list_backup_nodes(client: &Client) -> Result<Vec<String>, ApiError>
 /// Reads the `NodeBackup` of a node. Returns `None` if it does not exist or cannot be parsed.
 pub async fn node_backup(client: &Client, node: &str) -> Result<Option<NodeBackup>, ApiError> {
     let all: Api<Lenient<NodeBackup>> = Api::all(client.clone());
-    match lenient::get(&all, node).await {
+    match lenient_decode::get(&all, node).await {
         // The CRD is not installed.
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(None),
         found => found.map_err(|error| ApiError::new(&format!("read NodeBackup/{node}"), &error)),

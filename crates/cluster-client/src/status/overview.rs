@@ -6,8 +6,8 @@ use crate::cluster_info::ClusterInfo;
 use crate::crd_schema::CrdProblems;
 use crate::lease;
 use crate::legacy_crds;
-use crate::lenient;
-use crate::lenient::Lenient;
+use crate::lenient_decode;
+use crate::lenient_decode::Lenient;
 use crate::names::CONTROL_PLANE_ROLE_LABELS;
 use crate::names::{OPERATOR_APP, SERVER_APP};
 use crate::node_backups::{creation_time, estimate_newest_seen_at};
@@ -169,9 +169,9 @@ async fn read_objects(
     };
     let all = ListParams::default();
     let nodes: Api<Lenient<PartialObjectMeta<Node>>> = Api::all(client.clone());
-    let (nodes, mut unreadable) = lenient::list(&nodes, &all).await?;
+    let (nodes, mut unreadable) = lenient_decode::list(&nodes, &all).await?;
     let reports: Api<Lenient<NodeBackup>> = Api::all(client.clone());
-    let reports = empty_if_not_found(lenient::list(&reports, &all).await, &mut unreadable)?;
+    let reports = empty_if_not_found(lenient_decode::list(&reports, &all).await, &mut unreadable)?;
     let group = match &info {
         Some(info) => info.group,
         None => read_group(client).await?,
@@ -179,7 +179,7 @@ async fn read_objects(
     let ignored = list_ignored_objects(client, group).await.into_iter();
     unreadable.extend(ignored.map(|ignored| ignored.problem));
     let backups: Api<Lenient<Backup>> = Api::all_with(client.clone(), &group);
-    let backups = empty_if_not_found(lenient::list(&backups, &all).await, &mut unreadable)?;
+    let backups = empty_if_not_found(lenient_decode::list(&backups, &all).await, &mut unreadable)?;
     let ours = all.labels(&format!("app in ({SERVER_APP},{OPERATOR_APP})"));
     let (pods, events): (Api<Lenient<Pod>>, Api<Lenient<Event>>) = match &info {
         Some(info) => (
@@ -188,10 +188,11 @@ async fn read_objects(
         ),
         None => (Api::all(client.clone()), Api::all(client.clone())),
     };
-    let mut pods = none_if_forbidden(lenient::list(&pods, &ours).await)?;
+    let mut pods = none_if_forbidden(lenient_decode::list(&pods, &ours).await)?;
     let warnings = ListParams::default().fields("involvedObject.kind=Pod,type=Warning");
     if let Some((pods, _)) = &mut pods
-        && let Some((events, _)) = none_if_forbidden(lenient::list(&events, &warnings).await)?
+        && let Some((events, _)) =
+            none_if_forbidden(lenient_decode::list(&events, &warnings).await)?
     {
         fill_waiting_messages(pods, events);
     }
@@ -232,7 +233,7 @@ async fn last_pod_rejection(
 ) -> Result<Option<String>, kube::Error> {
     let events: Api<Lenient<Event>> = Api::namespaced(client.clone(), namespace);
     let refusals = "involvedObject.kind=DaemonSet,reason=FailedCreate";
-    let listed = lenient::list(&events, &ListParams::default().fields(refusals)).await;
+    let listed = lenient_decode::list(&events, &ListParams::default().fields(refusals)).await;
     let events = none_if_forbidden(listed)?.map(|(events, _)| events);
     let newest = events.into_iter().flatten().max_by_key(|event| {
         let counted = event.last_timestamp.as_ref().map(|time| time.0);

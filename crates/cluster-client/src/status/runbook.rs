@@ -4,8 +4,8 @@
 
 use crate::cluster_info::{read_cluster_info, read_namespace};
 use crate::error::{ApiError, api_error_message};
-use crate::lenient;
-use crate::lenient::Lenient;
+use crate::lenient_decode;
+use crate::lenient_decode::Lenient;
 use crate::names::CONTROL_PLANE_ROLE_LABELS;
 use crate::names::SERVER_APP;
 use cluster_api::offsite_target::OffsiteTarget;
@@ -82,14 +82,20 @@ pub async fn read_runbook_inputs(client: &Client) -> Result<RunbookInputs, kube:
     let servers = ListParams::default().labels(&format!("app={SERVER_APP}"));
     let sets: Api<Lenient<DaemonSet>> = Api::namespaced(client.clone(), &namespace);
     // Omit whatever the user is not allowed to read.
-    let sets = lenient::list(&sets, &servers).await.unwrap_or_default().0;
+    let sets = lenient_decode::list(&sets, &servers)
+        .await
+        .unwrap_or_default()
+        .0;
     let image = sets.into_iter().find_map(|set| {
         let pod = set.spec?.template.spec?;
         pod.containers.into_iter().next()?.image
     });
     let volumes: Api<Lenient<PersistentVolume>> = Api::all(client.clone());
     let all = ListParams::default();
-    let volumes = lenient::list(&volumes, &all).await.unwrap_or_default().0;
+    let volumes = lenient_decode::list(&volumes, &all)
+        .await
+        .unwrap_or_default()
+        .0;
     let targets = Api::<OffsiteTarget>::all(client.clone()).list(&all).await;
     let targets = targets.map(|found| found.items).unwrap_or_default();
     Ok(RunbookInputs {
@@ -107,7 +113,7 @@ pub async fn read_runbook_inputs(client: &Client) -> Result<RunbookInputs, kube:
 
 async fn read_nodes(client: &Client) -> Result<Vec<RunbookNode>, kube::Error> {
     let nodes: Api<Lenient<Node>> = Api::all(client.clone());
-    let (nodes, _) = lenient::list(&nodes, &ListParams::default()).await?;
+    let (nodes, _) = lenient_decode::list(&nodes, &ListParams::default()).await?;
     let is_control_plane = |node: &&Node| {
         CONTROL_PLANE_ROLE_LABELS
             .iter()

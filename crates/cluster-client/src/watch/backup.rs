@@ -2,7 +2,7 @@
 
 use crate::api_group::read_group;
 use crate::error::api_error_message;
-use crate::lenient::Lenient;
+use crate::lenient_decode::Lenient;
 use crate::watch::single_object::{ObjectChange, watch_one};
 use cluster_api::api_group::ApiGroup;
 use cluster_api::resources::{Backup, BackupSpec};

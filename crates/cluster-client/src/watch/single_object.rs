@@ -1,6 +1,6 @@
 //! Watches one object by its name.
 
-use crate::lenient::Lenient;
+use crate::lenient_decode::Lenient;
 use crate::watch::backoff::watch_error_message;
 use crate::watch::stream::watch_objects;
 use futures::{Stream, StreamExt};

@@ -14,7 +14,7 @@ use super::bucket::BucketRoot;
 use super::freelist::{self, Freelist};
 use super::page::{Element, Page, PageError, PageKind};
 use super::{BoltFile, ElementValue, MAX_DEPTH, MAX_KEY_BYTES};
-use crate::failure::report_progress;
+use crate::access_error::report_progress;
 use crate::finding::{Finding, Findings};
 use crate::{FileAccessError, Progress};
 

@@ -16,6 +16,7 @@ mod bucket;
 mod byte_order;
 pub(crate) mod check;
 mod cursor;
+mod free_blocks;
 mod freelist;
 mod leaves;
 mod limits;
@@ -23,11 +24,11 @@ mod meta;
 mod open;
 mod page;
 mod rewrite;
-mod unused;
 
 pub use byte_order::ByteOrder;
 pub use check::{BucketEntry, BucketVisitor, StructureReport, check};
 pub use cursor::{Cursor, CursorError};
+pub use free_blocks::{unused_blocks, unused_blocks_sequential};
 pub use limits::{MAX_DEPTH, MAX_KEY_BYTES, MAX_PAGES};
 pub use meta::{Meta, MetaError};
 pub use open::{BoltFile, BoltOpenError};
@@ -35,4 +36,3 @@ pub use page::ElementValue;
 pub use rewrite::{
     BoltRewrite, BucketAppender, BucketEntries, CompletedPages, PendingWrites, RewriteError,
 };
-pub use unused::{unused_blocks, unused_blocks_sequential};

@@ -2,7 +2,7 @@
 
 use super::key_state::KeyState;
 use super::live_keys::LiveKeys;
-use crate::failure::report_progress;
+use crate::access_error::report_progress;
 use crate::{FileAccessError, Progress};
 use serde::Serialize;
 use std::cmp::Ordering;

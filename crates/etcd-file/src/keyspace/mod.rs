@@ -6,6 +6,7 @@
 
 mod compare;
 mod error;
+mod fingerprints;
 mod key_sorter;
 mod key_state;
 mod live_keys;
@@ -14,10 +15,10 @@ mod read;
 mod replay;
 mod select;
 mod sorted;
-mod sources;
 
 pub use compare::{KeyDifference, KeyDifferenceKind, compare};
 pub use error::KeyspaceError;
+pub use fingerprints::{LabelFn, ValueFingerprinter};
 pub use key_state::{KeyState, MAX_KEY_BYTES};
 pub use live_keys::LiveKeys;
 pub use lookup::{KeyFilter, map_newest_values, newest_values, values_at};
@@ -25,4 +26,3 @@ pub use read::read;
 pub use replay::{ReplayOutcome, ReplayStop, replay, replay_up_to};
 pub use select::{RecordsByRevision, select};
 pub use sorted::SortedKeys;
-pub use sources::{LabelFn, ValueFingerprinter};

@@ -4,8 +4,8 @@ use super::error::KeyspaceError;
 use super::key_sorter::KeySorter;
 use super::key_state::{KeyState, MAX_KEY_BYTES};
 use super::sorted::SortedKeys;
-use super::sources::{PREFIX_BYTES, ValueFingerprinter};
 use crate::bolt::{BoltFile, ElementValue};
+use crate::keyspace::fingerprints::{PREFIX_BYTES, ValueFingerprinter};
 use crate::mvcc::{KeyValue, RecordKey, Revision, decode_record, for_each_record};
 use crate::{FileAccessError, Progress, ReadAhead, ReadAt, ScratchSource};
 

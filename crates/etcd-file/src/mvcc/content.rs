@@ -3,13 +3,14 @@
 //! This runs as a visitor of the structural check, so the file is read only once.
 
 use super::buckets::{KEY_BUCKET, LEASE_BUCKET, META_BUCKET};
-use super::chains::ChainChecker;
 use super::keys::{KeyHasher, KeyObserver, KeyRecord, KeyTracker};
-use super::noticed::CapturedValues;
-use super::start::{self, NO_SPACE, StartupProblem};
 use super::{KeyValue, KeyValueDecodeError, RecordKey, Revision};
 use crate::bolt::{BoltFile, BucketEntry, BucketVisitor, CursorError};
 use crate::finding::{Finding, Findings, printable};
+use crate::mvcc::captured_values::CapturedValues;
+use crate::mvcc::key_chains::ChainChecker;
+use crate::mvcc::startup_checks;
+use crate::mvcc::startup_checks::{NO_SPACE, StartupProblem};
 use crate::{FileAccessError, ScratchSource};
 use crc32c::crc32c_append;
 
@@ -355,7 +356,7 @@ impl<'s> ContentChecker<'s> {
             }
             b"storageVersion" => {
                 self.storage_version = Some(printable(value));
-                if let Err(problem) = start::check_storage_version(value) {
+                if let Err(problem) = startup_checks::check_storage_version(value) {
                     self.add(entry, problem);
                 }
             }
@@ -369,7 +370,7 @@ impl<'s> ContentChecker<'s> {
             id: u64,
         }
         self.members += 1;
-        if let Err(problem) = start::check_member_id(entry.key) {
+        if let Err(problem) = startup_checks::check_member_id(entry.key) {
             self.add(entry, problem);
             return;
         }
@@ -409,12 +410,12 @@ impl<'s> ContentChecker<'s> {
             return Ok(());
         }
         let checked = match bucket {
-            Bucket::Lease => start::check_lease(key, &value),
-            Bucket::Auth => start::check_auth(key, &value),
-            Bucket::AuthUsers => start::check_user(key, &value),
-            Bucket::AuthRoles => start::check_role(key, &value),
-            Bucket::MembersRemoved => start::check_member_id(key),
-            Bucket::Alarm => start::parse_alarm(key).and_then(|(member, alarm)| {
+            Bucket::Lease => startup_checks::check_lease(key, &value),
+            Bucket::Auth => startup_checks::check_auth(key, &value),
+            Bucket::AuthUsers => startup_checks::check_user(key, &value),
+            Bucket::AuthRoles => startup_checks::check_role(key, &value),
+            Bucket::MembersRemoved => startup_checks::check_member_id(key),
+            Bucket::Alarm => startup_checks::parse_alarm(key).and_then(|(member, alarm)| {
                 self.is_out_of_space |= alarm == NO_SPACE;
                 Err(alarm_warning(member, alarm))
             }),
@@ -422,7 +423,7 @@ impl<'s> ContentChecker<'s> {
                 if key == b"clusterVersion" {
                     self.cluster_version = Some(printable(&value));
                 }
-                start::check_cluster(key, &value)
+                startup_checks::check_cluster(key, &value)
             }
         };
         if let Err(problem) = checked {

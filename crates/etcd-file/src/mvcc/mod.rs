@@ -7,24 +7,24 @@
 //! - `hash_kv`, `live`: HashKV and the sizes of live keys.
 
 pub(crate) mod buckets;
-mod chains;
+mod captured_values;
 mod content;
 mod gaps;
 mod hash_kv;
+mod key_chains;
 mod key_value;
 mod keys;
-mod live;
-mod noticed;
+mod live_key_sizes;
 mod records;
 mod revision;
-pub(crate) mod start;
+pub(crate) mod startup_checks;
 
+pub use captured_values::CapturedValues;
 pub use content::{ContentChecker, ContentSummary};
 pub use hash_kv::{HashKvError, hash_kv};
 pub use key_value::{KeyValue, KeyValueDecodeError};
 pub(crate) use keys::{KeyHash, KeyHasher};
-pub use live::{LiveKeyCallback, for_each_live_key};
-pub use noticed::CapturedValues;
+pub use live_key_sizes::{LiveKeyCallback, for_each_live_key};
 pub use records::RecordsError;
 pub(crate) use records::{decode_record, for_each_record};
 pub use revision::{RecordKey, Revision, RevisionError};

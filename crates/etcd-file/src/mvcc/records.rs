@@ -2,8 +2,8 @@
 
 use super::buckets::KEY_BUCKET;
 use super::{KeyValue, KeyValueDecodeError, RecordKey};
+use crate::access_error::report_progress;
 use crate::bolt::{BoltFile, CursorError, ElementValue};
-use crate::failure::report_progress;
 use crate::{FileAccessError, Progress};
 
 /// An error reading records.

@@ -4,7 +4,7 @@
 
 use super::protobuf;
 use super::wal_reader::WalEntry;
-use crate::mvcc::start::NO_SPACE;
+use crate::mvcc::startup_checks::NO_SPACE;
 use crate::wire;
 
 const V2: u64 = 2;

@@ -1,8 +1,8 @@
 //! Decodes protobuf to the JSON that `kubectl get -o json` shows, using the type table.
 
 use super::ObjectDecodeError;
-use super::special::decode_special;
 use super::types::{Field, FieldShape, MessageType, TypeModifier, TypeTable};
+use crate::stored::custom_json::decode_special;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use etcd_file::wire::{WireValue, next_field, varint};

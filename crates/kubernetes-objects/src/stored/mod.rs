@@ -4,8 +4,8 @@
 //! - `special`, `crd`: types with a custom JSON form, and CRD version conversion.
 
 mod crd;
+mod custom_json;
 mod decode;
-mod special;
 mod types;
 
 pub use decode::UnknownField;

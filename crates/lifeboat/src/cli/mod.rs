@@ -1,7 +1,7 @@
 //! Provides what the commands share: argument handling (`flags`, `source`, `help`), terminal I/O
 //! (`output`, `ask`, `progress_bar`), `logging`, `exit_code` and the async `runtime`.
 
-pub(crate) mod ask;
+pub(crate) mod backup_source;
 pub(crate) mod color;
 pub(crate) mod duration;
 pub(crate) mod exit_code;
@@ -10,9 +10,9 @@ pub(crate) mod help;
 pub(crate) mod logging;
 pub(crate) mod output;
 pub(crate) mod progress_bar;
-pub(crate) mod report;
+pub(crate) mod prompt;
 pub(crate) mod runtime;
-pub(crate) mod source;
-pub(crate) mod version;
 #[cfg(feature = "offsite")]
-pub(crate) mod work;
+mod signal_guard;
+pub(crate) mod verify_report;
+pub(crate) mod version;

@@ -1,21 +1,21 @@
 //! Implements `etcd-lifeboat diff`.
 
+use crate::cli::backup_source::SourceArgs;
 use crate::cli::exit_code;
-use crate::cli::flags::moment::RollForwardArgs;
+use crate::cli::flags::point_in_time::RollForwardArgs;
 use crate::cli::output::{self, Format};
 use crate::cli::progress_bar::TerminalProgress;
-use crate::cli::source::SourceArgs;
-use crate::commands::objects::which::PointInTimeArgs;
-use crate::commands::raw;
-use crate::commands::raw::select::{RawArgs, key_range, parse_point_in_time};
+use crate::commands::objects::raw;
+use crate::commands::objects::raw::select::{RawArgs, key_range, parse_point_in_time};
+use crate::commands::objects::selector_args::PointInTimeArgs;
 use etcd_file::keyspace::KeyDifferenceKind;
-use history::state_view::RequestedPoint;
 use kubernetes_objects::ObjectIdentity;
 use repository::directory::DEFAULT_ROOT;
 use restore::{
     ChangedKey, DiffSide, DiffSummary, DiffTotals, KeyRecord, KeyspaceDiff, RecoveryTarget,
     RestoreSource, display_kind, temporary_snapshot, write_diff_json,
 };
+use state_view::RequestedPoint;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use text::escape::counted;

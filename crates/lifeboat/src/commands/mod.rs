@@ -23,7 +23,6 @@ pub(crate) mod offsite;
 #[cfg(feature = "kubernetes")]
 pub(crate) mod operator;
 pub(crate) mod prune;
-pub(crate) mod raw;
 #[cfg(feature = "kubernetes")]
 pub(crate) mod request_backup;
 pub(crate) mod restore;

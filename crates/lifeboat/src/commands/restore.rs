@@ -1,12 +1,12 @@
 //! Implements `etcd-lifeboat restore`.
 
+use crate::cli::backup_source::{ResolvedSource, SourceArgs};
 use crate::cli::exit_code;
-use crate::cli::flags::bump::{BumpArgs, parse_bump};
-use crate::cli::flags::moment::RollForwardArgs;
+use crate::cli::flags::point_in_time::RollForwardArgs;
+use crate::cli::flags::revision_bump::{BumpArgs, parse_bump};
 use crate::cli::output::{self, Format};
 use crate::cli::progress_bar::TerminalProgress;
 use crate::cli::runtime::runtime;
-use crate::cli::source::{ResolvedSource, SourceArgs};
 use crate::commands::cluster_restore::terminal::options_table;
 use anyhow::Context;
 use jiff::Timestamp;
@@ -22,7 +22,7 @@ use repository::logbook::file::record_event;
 use restore::new_cluster::initial_cluster::{InitialCluster, parse_peer_urls};
 use restore::new_cluster::revision_bump::{BumpTarget, RevisionBump};
 use restore::new_cluster::token::RestoreId;
-use restore::newest;
+use restore::newest_source;
 use restore::options::ranking::best_recovery_option;
 use restore::{
     ClusterIdSeed, CopyMethod, LATEST, RecoveryTarget, RestoreError, RestorePlan, RestorePoint,
@@ -498,7 +498,7 @@ impl Args {
             skip_hash_check: false,
             allow_corrupt_alarm: self.allow_corrupt_alarm,
         };
-        let options = newest::find_options(
+        let options = newest_source::find_options(
             root,
             latest.as_deref(),
             replaced,
@@ -511,14 +511,15 @@ impl Args {
         if !text.is_empty() {
             output::note(text.trim_end());
         }
-        let newest = newest::select_source(&options, root, replaced)?.with_context(|| {
-            let root = root.display();
-            format!(
-                "no usable backups found in {root}, and no usable etcd data directory. Use \
+        let newest =
+            newest_source::select_source(&options, root, replaced)?.with_context(|| {
+                let root = root.display();
+                format!(
+                    "no usable backups found in {root}, and no usable etcd data directory. Use \
                  --backup-dir to search another directory, or --replaces to recover from a \
                  stopped member's data directory"
-            )
-        })?;
+                )
+            })?;
         let source = self.source.resolve(&newest.path, root, beside)?;
         self.skip_hash_check = newest.is_database;
         // An unreadable data directory cannot inform the revision bump. The table above has already

@@ -1,12 +1,12 @@
 //! Implements `etcd-lifeboat verify`.
 
+use crate::cli::backup_source::{ResolvedSource, SourceArgs};
 use crate::cli::exit_code;
 use crate::cli::flags::connection::ConnectionArgs;
 use crate::cli::output::{self, Format};
 use crate::cli::progress_bar::TerminalProgress;
-use crate::cli::report::format_report;
 use crate::cli::runtime::runtime;
-use crate::cli::source::{ResolvedSource, SourceArgs};
+use crate::cli::verify_report::format_report;
 use clap::ValueEnum;
 use etcd_client::ConnectionConfig;
 use repository::directory::DEFAULT_ROOT;

@@ -127,7 +127,7 @@ fn compare_histories(newer: &BackupCandidate, older: &BackupCandidate) -> Histor
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::select::succession::tests::copies;
+    use crate::select::cluster_succession::tests::copies;
 
     /// Returns the revisions of the superseded backups, all of one incarnation.
     fn superseded(all: &[(&str, u64, u32, i64)]) -> Vec<i64> {

@@ -4,9 +4,9 @@
 //! [`succession`] follows a cluster across restores.
 
 mod candidates;
+pub mod cluster_succession;
 pub mod latest;
 mod newer_backups;
 pub mod notice;
 pub mod request;
 pub mod stale_members;
-pub mod succession;

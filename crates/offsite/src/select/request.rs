@@ -8,11 +8,11 @@ use crate::download::backup::{OffsiteBackup, OffsiteListing, fetch, list_backups
 use crate::download::error::FetchError;
 use crate::encryption::Identities;
 use crate::format::Lineage;
+use crate::select::cluster_succession::is_single_succession;
 use crate::select::latest::resolve_latest;
 use crate::select::newer_backups;
 use crate::select::notice::{NoticeSink, SelectionNotice, list_command};
 use crate::select::stale_members::sort_by_highest_revision;
-use crate::select::succession::is_single_succession;
 use crate::store::{Store, StoreError};
 use disk::progress::ProgressMonitor;
 use jiff::{SignedDuration, Timestamp};

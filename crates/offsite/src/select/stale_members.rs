@@ -166,7 +166,7 @@ pub fn find_newer_on_other_node<'c>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::select::succession::tests::copies;
+    use crate::select::cluster_succession::tests::copies;
 
     /// Returns the node of the newest backup that is not stale.
     fn newest(all: &[(&str, u64, u32, i64)]) -> String {

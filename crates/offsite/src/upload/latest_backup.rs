@@ -1,9 +1,9 @@
 //! Uploads a node's newest verified backup, using the state and signing key stored with its
 //! backups.
 
+use crate::decryption_marker;
 use crate::encryption::Recipients;
 use crate::format::{OffsiteKey, OffsiteRetention};
-use crate::key_marker;
 use crate::mount_check::is_on_node;
 use crate::signing::ManifestSigner;
 use crate::store::{Store, StoreError, StoreUrl};
@@ -144,7 +144,7 @@ impl NodeUploader<'_> {
         let key = OffsiteKey::parse_relative(&copied.copy.manifest);
         let decrypted_at = key.and_then(|key| {
             // The upload succeeded, so a failure here only leaves the time unknown.
-            let proven = key_marker::last_decrypted_at(store, key.holder.cluster)
+            let proven = decryption_marker::last_decrypted_at(store, key.holder.cluster)
                 .ok()
                 .flatten();
             proven.filter(|at| copied.key_since.is_none_or(|since| *at >= since))

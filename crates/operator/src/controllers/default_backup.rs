@@ -13,7 +13,7 @@ use cluster_api::resources::{
     DEFAULT_TIME_ZONE, EtcdBackupPolicy, RetentionNumber, RetentionPolicy, RetentionType,
 };
 use cluster_client::api_error_message;
-use cluster_client::lenient::Lenient;
+use cluster_client::lenient_decode::Lenient;
 use cluster_client::names::{DEFAULT_BACKUP_CRD_KEY, FIELD_MANAGER, STATE_CONFIG_MAP};
 use cluster_client::watch::stream::watch_objects;
 use futures::StreamExt;

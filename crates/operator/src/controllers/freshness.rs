@@ -19,8 +19,8 @@ use cluster_api::validation::{ValidBackup, validate};
 use cluster_client::api_error_message;
 use cluster_client::cluster_info::feature_gate_disabled_message;
 use cluster_client::error::ignore_not_found;
-use cluster_client::lenient;
-use cluster_client::lenient::Lenient;
+use cluster_client::lenient_decode;
+use cluster_client::lenient_decode::Lenient;
 use cluster_client::node_backups::{
     creation_time, estimate_newest_seen_at, last_server_write_time,
 };
@@ -315,7 +315,7 @@ impl EvaluationState {
 /// Returns a message if the node is not ready.
 async fn node_problem(context: &Context, name: &str) -> Result<Option<String>, kube::Error> {
     let nodes: Api<Lenient<Node>> = Api::all(context.client.clone());
-    let node = lenient::get(&nodes, name).await?;
+    let node = lenient_decode::get(&nodes, name).await?;
     let conditions = node.and_then(|node| node.status?.conditions);
     let ready = conditions
         .into_iter()

@@ -10,8 +10,8 @@ use cluster_api::api_group::ApiGroup;
 use cluster_api::resources::Backup;
 use cluster_api::settings::{BackupSettings, FOLLOW_OPENSHIFT, follows, is_follow_only};
 use cluster_client::crd_schema::has_backup_fields;
-use cluster_client::lenient;
-use cluster_client::lenient::Lenient;
+use cluster_client::lenient_decode;
+use cluster_client::lenient_decode::Lenient;
 use futures::FutureExt;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::ResourceExt;
@@ -51,7 +51,7 @@ async fn sync_followers(context: &Context, followers: Vec<Arc<Backup>>) -> Resul
     for follower in followers {
         let name = follower.name_any();
         let original = if is_usable {
-            lenient::get(&originals, &name).await?
+            lenient_decode::get(&originals, &name).await?
         } else {
             None
         };

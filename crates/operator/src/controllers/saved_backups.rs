@@ -16,8 +16,8 @@ use cluster_client::api_error_message;
 use cluster_client::api_group::read_group;
 use cluster_client::crd_schema::has_backup_fields;
 use cluster_client::error::ignore_not_found;
-use cluster_client::lenient;
-use cluster_client::lenient::Lenient;
+use cluster_client::lenient_decode;
+use cluster_client::lenient_decode::Lenient;
 use cluster_client::names::{DEFAULT_BACKUP_CRD_KEY, STATE_CONFIG_MAP};
 use futures::FutureExt;
 use k8s_openapi::api::apps::v1::{DaemonSet, StatefulSet};
@@ -271,7 +271,7 @@ async fn list(context: &Context, group: ApiGroup) -> Result<Option<CrdBackups>, 
         return Ok(None);
     };
     let all: Api<Lenient<Backup>> = Api::all_with(context.client.clone(), &group);
-    let backups = match lenient::list(&all, &ListParams::default()).await {
+    let backups = match lenient_decode::list(&all, &ListParams::default()).await {
         Err(kube::Error::Api(status)) if status.code == 404 => return Ok(None),
         listed => listed?.0,
     };

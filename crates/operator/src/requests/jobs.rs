@@ -3,8 +3,8 @@
 //! The Jobs run sequentially on the nodes that have a backup server, and reuse its pod template.
 
 use crate::objects::job::on_demand_job;
-use cluster_client::lenient;
-use cluster_client::lenient::Lenient;
+use cluster_client::lenient_decode;
+use cluster_client::lenient_decode::Lenient;
 use cluster_client::names::{HOST_BACKUP_DIR, SERVER_APP, SERVER_DAEMON_SET};
 use cluster_client::pods::problems::pod_problem;
 use cluster_client::request_result::BackupRequestResult;
@@ -28,9 +28,9 @@ pub(crate) async fn run(
 ) -> Result<BackupRequestResult, kube::Error> {
     let servers = ListParams::default().labels(&format!("app={SERVER_APP}"));
     let sets: Api<Lenient<DaemonSet>> = Api::namespaced(client.clone(), namespace);
-    let (sets, _) = lenient::list(&sets, &servers).await?;
+    let (sets, _) = lenient_decode::list(&sets, &servers).await?;
     let pods: Api<Lenient<Pod>> = Api::namespaced(client.clone(), namespace);
-    let (pods, _) = lenient::list(&pods, &servers).await?;
+    let (pods, _) = lenient_decode::list(&pods, &servers).await?;
     let mut nodes: BTreeMap<String, &DaemonSet> = BTreeMap::new();
     for pod in &pods {
         let of = |set: &&DaemonSet| {
@@ -125,7 +125,7 @@ async fn wait_for_job(
         let ended = status.failed.unwrap_or_default() > 0 || condition.is_some();
         let is_late = deadline.is_some_and(|at| Instant::now() >= at);
         if ended || is_late {
-            let (pods, _) = lenient::list(&pods, &of_job).await?;
+            let (pods, _) = lenient_decode::list(&pods, &of_job).await?;
             let reason = condition.and_then(|condition| condition.message.clone());
             let problem = pods.iter().find_map(pod_problem).or(reason);
             let what = if ended {

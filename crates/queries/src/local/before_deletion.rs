@@ -3,10 +3,10 @@
 use super::source::LocalHistory;
 use crate::error::{QueryError, Result};
 use crate::query::ObjectSelector;
-use history::state_view::{ChangeHistory, DeletionRelevance, RequestedPoint};
 use kubernetes_objects::selection::{ALL, VOLUMES, parse_resource_args};
 use kubernetes_objects::stored;
 use repository::directory::Repository;
+use state_view::{ChangeHistory, DeletionRelevance, RequestedPoint};
 
 /// Controllers delete these routinely, so their deletions are ignored when `all` is selected.
 const ROUTINELY_DELETED: &[&str] = &[

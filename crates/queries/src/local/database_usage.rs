@@ -1,6 +1,6 @@
 //! Computes the size, quota and growth of etcd's database from the metadata of backups.
 
-use crate::line::{DatabaseGrowth, DatabaseUsage};
+use crate::result_line::{DatabaseGrowth, DatabaseUsage};
 use jiff::{SignedDuration, Timestamp};
 use policy::metadata::{BackupMetadata, Level, QuotaUsage};
 use policy::quota::usage::days_until;

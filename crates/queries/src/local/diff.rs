@@ -3,12 +3,12 @@
 use super::source::LocalHistory;
 use super::versions::{DecodedVersion, VersionReader, describe_change};
 use crate::error::Result;
-use crate::line::{ObjectChangeEvent, ResultLine};
 use crate::query::{DiffQuery, LineSink};
-use history::state_view::KeyChange;
+use crate::result_line::{ObjectChangeEvent, ResultLine};
 use jiff::Timestamp;
 use kubernetes_objects::ObjectIdentity;
 use kubernetes_objects::stored::DecodedObject;
+use state_view::KeyChange;
 use std::ops::ControlFlow;
 
 /// The accumulated changes to one object during the period.

@@ -4,15 +4,15 @@ use super::before_deletion::{ResolvedTime, before_deletion};
 use super::decoder::ObjectDecoder;
 use super::source::LocalHistory;
 use crate::error::{QueryError, Result};
-use crate::line::{ResultLine, wire_name};
 use crate::query::{GetQuery, LineSink, PointInTime};
+use crate::result_line::{ResultLine, wire_name};
 use disk::scratch_file::ScratchDir;
-use history::state_view::{
+use kubernetes_objects::Selector;
+use kubernetes_objects::selection::{ObjectSelection, VOLUMES};
+use state_view::{
     ChangeHistory, KeyScope, KeySetBuilder, PastKeyValue, RequestedPoint, StateUncertainty,
     StateViewError,
 };
-use kubernetes_objects::Selector;
-use kubernetes_objects::selection::{ObjectSelection, VOLUMES};
 use std::cell::Cell;
 use std::ops::ControlFlow;
 use std::path::Path;

@@ -6,21 +6,21 @@ mod database_usage;
 mod decoder;
 mod diff;
 mod get;
-mod log;
-mod newest;
-mod roots;
+mod key_prefixes;
+mod newest_events;
+mod object_history;
 mod source;
-mod tally;
 mod top;
 mod upgrade_scan;
+mod usage_tally;
 mod versions;
 
 pub use source::{LocalHistory, LocalHistoryOptions};
 pub use upgrade_scan::check_upgrade;
 
 use crate::error::{QueryError, Result};
-use crate::line::TopReport;
 use crate::query::{ClusterHistory, DiffQuery, GetQuery, LineSink, LogQuery};
+use crate::result_line::TopReport;
 use upgrade_check::{KubernetesVersion, UpgradeReport};
 
 impl ClusterHistory for LocalHistory {
@@ -32,7 +32,7 @@ impl ClusterHistory for LocalHistory {
 
     fn log(&self, query: &LogQuery, sink: LineSink<'_>) -> Result<()> {
         if !query.sum {
-            return log::read(self, query, sink);
+            return object_history::read(self, query, sink);
         }
         let query = DiffQuery {
             objects: query.objects.clone(),

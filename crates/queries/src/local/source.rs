@@ -2,17 +2,17 @@
 
 use super::catch_up::catch_up;
 use super::decoder::{ArchiveQueue, ObjectDecoder};
-use super::roots::{check_other_roots, default_roots, detect_roots, display_root};
 use crate::error::{QueryError, Result};
+use crate::local::key_prefixes::{check_other_roots, default_roots, detect_roots, display_root};
 use crate::query::ObjectSelector;
 use crate::warning::{QueryWarning, WarningHandler};
-use history::state_view::{ChangeHistory, DeletionRelevance, KeyScope, RequestedPoint, StateView};
 use jiff::Timestamp;
 use kubernetes_objects::selection::{
     ALL, ObjectSelection, SelectionTerm, parse_resource_args, root_from_etcd_prefix,
 };
 use kubernetes_objects::{ResourceType, built_in_resources, stored};
 use repository::directory::Repository;
+use state_view::{ChangeHistory, DeletionRelevance, KeyScope, RequestedPoint, StateView};
 use std::cell::{OnceCell, RefCell};
 use std::ops::ControlFlow;
 use std::path::PathBuf;

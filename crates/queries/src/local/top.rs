@@ -1,17 +1,17 @@
 //! Measures which resources use the most space in etcd, and who writes them.
 
-use super::roots::{check_other_roots, display_root};
 use super::source::LocalHistory;
-use super::tally::{OTHERS, UsageCounts, UsageGroup, UsageTally};
 use crate::error::{QueryError, Result};
-use crate::line::{DatabaseUsage, TopReport};
+use crate::local::key_prefixes::{check_other_roots, display_root};
+use crate::local::usage_tally::{OTHERS, UsageCounts, UsageGroup, UsageTally};
+use crate::result_line::{DatabaseUsage, TopReport};
 use disk::scratch_file::ScratchDir;
-use history::state_view::{ChangeHistory, KeyScope, RequestedPoint, StateView};
 use jiff::{SignedDuration, Timestamp};
 use kubernetes_objects::selection::{
     DEFAULT_KEY_ROOTS, ObjectSelection, SelectionTerm, infer_root,
 };
 use kubernetes_objects::{last_writer, parse_object_key};
+use state_view::{ChangeHistory, KeyScope, RequestedPoint, StateView};
 use std::ops::ControlFlow;
 
 const DAY: SignedDuration = SignedDuration::from_hours(24);

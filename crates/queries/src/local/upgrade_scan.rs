@@ -3,10 +3,9 @@
 use super::decoder::ObjectDecoder;
 use super::source::LocalHistory;
 use crate::error::{QueryError, Result};
-use crate::line::{display_name, wire_name};
 use crate::query::ObjectSelector;
+use crate::result_line::{display_name, wire_name};
 use disk::regular_file::decode_text;
-use history::state_view::{ChangeHistory, KeyScope, PastKeyValue, RequestedPoint, StateView};
 use jiff::Timestamp;
 use kubernetes_objects::selection::{ALL, ObjectSelection};
 use kubernetes_objects::stored::parse_encryption_prefix;
@@ -16,6 +15,7 @@ use policy::metadata::V2_DATA_NOTE;
 use repository::directory::{Repository, RepositoryEntry};
 use restore::RestoreSource;
 use serde_json::Value;
+use state_view::{ChangeHistory, KeyScope, PastKeyValue, RequestedPoint, StateView};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use upgrade_check::{

@@ -3,15 +3,15 @@
 use super::decoder::{DecodeError, ObjectDecoder};
 use super::source::LocalHistory;
 use crate::error::{QueryError, Result};
-use crate::line::{ObjectChangeEvent, ResultLine, wire_name};
 use crate::query::ObjectSelector;
+use crate::result_line::{ObjectChangeEvent, ResultLine, wire_name};
 use disk::scratch_file::ScratchDir;
-use history::state_view::{ChangeHistory, KeyChange, RequestedPoint};
 use jiff::Timestamp;
 use kubernetes_objects::selection::ObjectSelection;
 use kubernetes_objects::stored::DecodedObject;
 use kubernetes_objects::{ObjectIdentity, Selector, diff_fields, last_writer};
 use serde_json::Value;
+use state_view::{ChangeHistory, KeyChange, RequestedPoint};
 use std::ops::ControlFlow;
 
 /// The object after a change, or why it is unreadable.

@@ -1,6 +1,6 @@
 //! Merges the histories of several nodes, so that one node's changes fill another's gaps.
 
-use crate::line::{ObjectChangeEvent, ResultLine};
+use crate::result_line::{ObjectChangeEvent, ResultLine};
 use jiff::Timestamp;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

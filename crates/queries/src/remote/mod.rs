@@ -8,8 +8,8 @@ mod servers;
 pub use error::{NodeError, NodeFailure, RemoteError};
 pub use servers::BackupServers;
 
-use crate::line::{ResultLine, TopReport};
 use crate::query::{ClusterHistory, DiffQuery, GetQuery, LineSink, LogQuery};
+use crate::result_line::{ResultLine, TopReport};
 use crate::warning::QueryWarning;
 use text::causes::with_causes;
 use tokio::runtime::Runtime;

@@ -2,7 +2,7 @@
 //! controlled by the permission to exec into those pods, and appears in the cluster's audit log.
 
 use super::error::{NodeError, NodeFailure, RemoteError};
-use crate::line::{DID_NOT_EXIST, PROGRESS_PREFIX, ResultLine};
+use crate::result_line::{DID_NOT_EXIST, PROGRESS_PREFIX, ResultLine};
 use crate::warning::{QueryWarning, WarningHandler};
 use cluster_client::names::HOST_BACKUP_DIR;
 use cluster_client::pods::exec::{ANSWER_WITHIN, CHUNK_BYTES, ExecError, Unsupported};

@@ -58,7 +58,10 @@ pub struct UnfinishedOperation {
     pub operation: NodeOperation,
     pub next: OperationStep,
     /// How the operation can be rolled back. The JSON only says whether it can.
-    #[serde(rename = "can_be_undone", serialize_with = "RollbackAction::serialize_is_possible")]
+    #[serde(
+        rename = "can_be_undone",
+        serialize_with = "RollbackAction::serialize_is_possible"
+    )]
     pub way_back: RollbackAction,
     /// Whether a rollback is in progress.
     pub is_undone: bool,

@@ -10,16 +10,16 @@
 //! - `incarnation`, `describe`: the data types and their display.
 //! - [`at_time`], [`exact_time`]: resolve timestamps and revisions.
 
-pub mod at_time;
 mod describe;
 mod error;
 pub mod exact_time;
 mod incarnation;
 mod segment_links;
 mod sources;
+pub mod time_lookup;
 
-pub use at_time::UnknownStateReason;
 pub use error::TimelineError;
+pub use time_lookup::UnknownStateReason;
 
 pub use incarnation::{IncarnationSpan, TimelineBackup, TimelinePoint};
 pub use sources::Timeline;

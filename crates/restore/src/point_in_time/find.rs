@@ -12,8 +12,8 @@ use change_log::LogHistory;
 use jiff::Timestamp;
 use repository::change_log::{ChangeLog, ChangeLogError, SYNC_TIMEOUT, SyncOutcome, taken_at};
 use repository::directory::{Repository, RepositoryEntry};
-use repository::timeline::at_time::TimeLookup;
 use repository::timeline::exact_time::ALL_KEYS;
+use repository::timeline::time_lookup::TimeLookup;
 use repository::timeline::{Timeline, TimelinePoint, UnknownStateReason};
 use std::path::Path;
 

@@ -6,7 +6,7 @@ use crate::source::RestoreSource;
 use change_log::SourceDatabase;
 use etcd_file::ReadAt;
 use etcd_file::bolt::{BoltFile, BoltRewrite};
-use etcd_file::later_state::roll_back_to;
+use etcd_file::roll_forward::roll_back_to;
 use std::fs::File;
 use std::ops::Range;
 use std::path::Path;

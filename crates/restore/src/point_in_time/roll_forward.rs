@@ -14,7 +14,7 @@ use disk::regular_file::RegularFile;
 use disk::scratch_file;
 use etcd_file::bolt::{BoltFile, BoltRewrite};
 use etcd_file::check::FileOrigin;
-use etcd_file::later_state::RollForward;
+use etcd_file::roll_forward::RollForward;
 use etcd_file::{FilePrefix, ReadAt};
 use repository::change_log::ChangeLog;
 use repository::directory::Repository;

@@ -109,7 +109,8 @@ impl ServerStatus {
     /// Returns whether the node has neither a voting member nor a backup of an earlier one.
     fn has_nothing_to_back_up(&self) -> bool {
         let reason = self.attempts.reason;
-        matches!(reason, Some(FailureReason::NoEtcd | FailureReason::Learner)) && self.kept.newest.is_none()
+        matches!(reason, Some(FailureReason::NoEtcd | FailureReason::Learner))
+            && self.kept.newest.is_none()
     }
 
     fn encode_schedule(&self, out: &mut MetricsWriter<'_>) -> fmt::Result {

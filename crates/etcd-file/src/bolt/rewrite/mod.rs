@@ -7,12 +7,12 @@
 //! `change` replaces small buckets, `appending` and `spine` extend large ones, and `pages` encodes
 //! the result.
 
-mod appending;
-mod change;
+mod bucket_appender;
+mod bucket_rewrite;
 mod error;
 mod pages;
 mod spine;
 
-pub use appending::{BucketAppender, CompletedPages};
-pub use change::{BoltRewrite, BucketEntries};
+pub use bucket_appender::{BucketAppender, CompletedPages};
+pub use bucket_rewrite::{BoltRewrite, BucketEntries};
 pub use error::{PendingWrites, RewriteError};

@@ -6,7 +6,7 @@ use super::halt::ReplayHalt;
 use super::request::{Compare, Operation, Put, Range, Request, Transaction, parse_request};
 use super::store::{ReplayStore, ReplayedKey, ValueLocation};
 use crate::bolt::BoltRewrite;
-use crate::mvcc::start::{MAX_TTL_S, parse_alarm};
+use crate::mvcc::startup_checks::{MAX_TTL_S, parse_alarm};
 use crate::raft::WalEntry;
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};

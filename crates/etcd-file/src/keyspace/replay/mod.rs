@@ -16,8 +16,8 @@ mod store;
 
 use super::error::KeyspaceError;
 use super::sorted::SortedKeys;
-use super::sources::ValueFingerprinter;
 use crate::bolt::{BoltFile, BoltRewrite};
+use crate::keyspace::fingerprints::ValueFingerprinter;
 use crate::new_cluster::read_database_info;
 use crate::raft::{WalSegment, WalTail, WalTailProblem};
 use crate::{ReadAt, ScratchSource};

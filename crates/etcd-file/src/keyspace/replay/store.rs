@@ -3,10 +3,10 @@
 use super::super::error::KeyspaceError;
 use super::super::key_state::{KeyState, MAX_KEY_BYTES, encoded_key};
 use super::super::sorted::SortedKeys;
-use super::super::sources::{PREFIX_BYTES, ValueFingerprinter};
 use super::halt::ReplayHalt;
 use super::request::{Put, Range};
 use crate::bolt::{BoltFile, ElementValue};
+use crate::keyspace::fingerprints::{PREFIX_BYTES, ValueFingerprinter};
 use crate::mvcc::buckets::{KEY_BUCKET, LEASE_BUCKET};
 use crate::mvcc::{RecordKey, Revision, decode_record};
 use crate::{FileAccessError, Scratch, ScratchSource};

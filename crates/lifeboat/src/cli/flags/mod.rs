@@ -1,13 +1,13 @@
 //! Defines flags that several commands share.
 
-pub(crate) mod bump;
 #[cfg(feature = "kubernetes")]
 pub(crate) mod cluster;
 pub(crate) mod connection;
-pub(crate) mod moment;
 pub(crate) mod node;
 #[cfg(feature = "offsite")]
 pub(crate) mod offsite;
+pub(crate) mod point_in_time;
 pub(crate) mod retention;
+pub(crate) mod revision_bump;
 #[cfg(feature = "kubernetes")]
 pub(crate) mod secure_metrics;

@@ -2,14 +2,14 @@
 
 pub(crate) mod terminal;
 
-use crate::cli::ask::Confirmation;
+use crate::cli::backup_source::SourceArgs;
 use crate::cli::color::Painter;
 use crate::cli::exit_code;
 use crate::cli::flags::connection::UserArgs;
-use crate::cli::flags::moment::RollForwardArgs;
+use crate::cli::flags::point_in_time::RollForwardArgs;
 use crate::cli::output::{self, Format};
+use crate::cli::prompt::Confirmation;
 use crate::cli::runtime::runtime;
-use crate::cli::source::SourceArgs;
 use recovery::diagnosis::{
     DataDirState, MemberState, NodeFacts, NodeSituation, RecoveryAdvice, advise,
 };

@@ -1,8 +1,8 @@
 //! Implements the terminal output and prompts of `cluster-restore` and `space`.
 
-use crate::cli::ask::{Confirmation, choose, report_step};
 use crate::cli::output::{self, one_line, table};
 use crate::cli::progress_bar::TerminalProgress;
+use crate::cli::prompt::{Confirmation, choose, report_step};
 use disk::progress::ProgressMonitor;
 use kubernetes_objects::{ReviewConcern, VolumeAttachment};
 use recovery::{Console, ConsoleMessage, NotConfirmed};

@@ -1,9 +1,11 @@
 //! Implements `etcd-lifeboat get`, which shows objects at a point in time.
 
 use super::print::{self, ObjectOutputArgs};
-use super::which::{DEFAULT_NAMESPACE, HistorySourceArgs, ObjectSelectorArgs, PointInTimeArgs};
-use crate::commands::raw;
-use crate::commands::raw::select::{RawArgs, key_range};
+use crate::commands::objects::raw;
+use crate::commands::objects::raw::select::{RawArgs, key_range};
+use crate::commands::objects::selector_args::{
+    DEFAULT_NAMESPACE, HistorySourceArgs, ObjectSelectorArgs, PointInTimeArgs,
+};
 use queries::{GetQuery, QueryError};
 
 /// Show Kubernetes objects as they were at a point in time

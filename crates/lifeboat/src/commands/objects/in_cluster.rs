@@ -1,16 +1,19 @@
 //! Implements `kubectl lifeboat get`, `history`, `diff`, `top` and `upgrade-check`.
 
-use super::log::LogArgs;
-use super::log_table::{self, HistoryFormat};
 use super::print::{self, ObjectOutputArgs};
 use super::top;
 use super::upgrade_check::{self, TargetVersionArgs, UpgradeFormat};
-use super::which::{ObjectSelectorArgs, PointInTimeArgs, parse_optional_time};
 use crate::cli::flags::cluster::ClusterArgs;
 use crate::cli::runtime::runtime;
+use crate::commands::objects::history_table;
+use crate::commands::objects::history_table::HistoryFormat;
+use crate::commands::objects::object_history::LogArgs;
+use crate::commands::objects::selector_args::{
+    ObjectSelectorArgs, PointInTimeArgs, parse_optional_time,
+};
 use kube::Client;
-use queries::line::ResultLine;
 use queries::remote::{BackupServers, RemoteHistory, command};
+use queries::result_line::ResultLine;
 use queries::{ClusterHistory, DiffQuery, GetQuery, LogQuery};
 use tokio::runtime::Runtime;
 
@@ -205,7 +208,7 @@ pub(crate) fn log(args: LogInClusterArgs) -> anyhow::Result<u8> {
     let runtime = runtime()?;
     let (history, namespace) = args.nodes.history(&runtime)?;
     query.objects = args.which.to_selector(&namespace);
-    log_table::print(args.how.output, args.how.patch, |sink| {
+    history_table::print(args.how.output, args.how.patch, |sink| {
         history.log(&query, sink)
     })
 }
@@ -220,7 +223,7 @@ pub(crate) fn diff(args: DiffArgs) -> anyhow::Result<u8> {
         since,
         until,
     };
-    log_table::print(args.output, true, |sink| history.diff(&query, sink))
+    history_table::print(args.output, true, |sink| history.diff(&query, sink))
 }
 
 pub(crate) fn top(args: TopArgs) -> anyhow::Result<u8> {

@@ -2,12 +2,13 @@
 //! the results; these modules parse flags and print tables, YAML and JSON.
 
 pub(crate) mod get;
+mod history_table;
 #[cfg(feature = "kubernetes")]
 pub(crate) mod in_cluster;
-pub(crate) mod log;
-pub(crate) mod log_table;
+pub(crate) mod object_history;
 pub(crate) mod print;
+pub(crate) mod raw;
+pub(crate) mod selector_args;
 pub(crate) mod top;
 pub(crate) mod upgrade_check;
 mod upgrade_text;
-pub(crate) mod which;

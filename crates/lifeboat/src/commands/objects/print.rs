@@ -12,7 +12,7 @@ use jiff::{SpanRound, Timestamp, Unit};
 use kubernetes_objects::jsonpath::JsonPathTemplate;
 use kubernetes_objects::last_writer;
 use object_restore::plan::strip_server_fields;
-use queries::line::{
+use queries::result_line::{
     ResultLine, display_name, earlier_state_warning, incomplete_message, unknown_state_message,
 };
 use queries::{ClusterHistory, GetQuery, LineSink, WarningHandler};

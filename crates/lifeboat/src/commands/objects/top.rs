@@ -1,15 +1,15 @@
 //! Implements `etcd-lifeboat top`, which shows what uses space in etcd and who writes it.
 
-use super::log_table::HistoryFormat;
-use super::which::EtcdPrefixArgs;
 use crate::cli::exit_code;
 use crate::cli::output;
+use crate::commands::objects::history_table::HistoryFormat;
+use crate::commands::objects::selector_args::EtcdPrefixArgs;
 use jiff::Timestamp;
 use kubernetes_objects::kubectl_name;
 use policy::quota::usage::{describe_usage, quota_warning};
 use queries::ClusterHistory;
-use queries::line::{DatabaseUsage, ResourceUsage, ResultLine, TopReport};
 use queries::local::LocalHistory;
+use queries::result_line::{DatabaseUsage, ResourceUsage, ResultLine, TopReport};
 use repository::directory::{DEFAULT_ROOT, Repository};
 use std::path::PathBuf;
 use text::time::format_local;
@@ -58,7 +58,7 @@ pub(crate) fn read(repository: Repository, prefix: &EtcdPrefixArgs) -> anyhow::R
         super::print::warning_printer(),
     );
     history.catch_up(None);
-    let _turn = crate::memory::acquire_permit()?;
+    let _turn = host::memory::acquire_permit()?;
     Ok(history.top()?)
 }
 

@@ -2,12 +2,12 @@
 
 use super::print::warning_printer;
 use super::upgrade_text;
-use super::which::HistorySourceArgs;
 use crate::cli::exit_code;
 use crate::cli::output;
+use crate::commands::objects::selector_args::HistorySourceArgs;
 use queries::ClusterHistory;
-use queries::line::ResultLine;
 use queries::local::{LocalHistory, LocalHistoryOptions, check_upgrade};
+use queries::result_line::ResultLine;
 use repository::directory::Repository;
 use std::path::Path;
 use upgrade_check::{KubernetesVersion, UpgradeReport};

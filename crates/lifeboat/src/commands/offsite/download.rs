@@ -1,10 +1,10 @@
 //! Implements `etcd-lifeboat offsite fetch`.
 
 use super::destination::{DestinationArgs, FilterArgs};
+use crate::cli::backup_source::download;
 use crate::cli::exit_code;
 use crate::cli::output;
-use crate::cli::report;
-use crate::cli::source::download;
+use crate::cli::verify_report;
 use anyhow::Context;
 use disk::durable_file;
 use jiff::{Timestamp, Zoned};
@@ -89,7 +89,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
         to: &args.to,
     };
     let (place, report) = download(&wanted, &*store, &how)?;
-    output::print(&report::format_report(
+    output::print(&verify_report::format_report(
         &place.display().to_string(),
         &report,
     ));

@@ -5,9 +5,9 @@ use crate::cli::exit_code;
 use crate::cli::output;
 use crate::cli::progress_bar::TerminalProgress;
 use jiff::Timestamp;
+use offsite::decryption_marker;
 use offsite::download::verify::{backups_to_verify, verify};
 use offsite::encryption::Identities;
-use offsite::key_marker;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use text::escape::counted;
@@ -84,14 +84,16 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
     output::print(&output::table(["NAME", "NODE", "RESULT"], rows));
     for cluster in decrypted {
         if let Some(newest) =
-            key_marker::newest_if_undecryptable(&*store, cluster, identities.as_ref())
+            decryption_marker::newest_if_undecryptable(&*store, cluster, identities.as_ref())
         {
             output::note(&format!(
                 "the private key was not marked as verified because it cannot decrypt the \
                  cluster's most recent off-site backup ({} from node {})",
                 newest.backup, newest.key.holder.node
             ));
-        } else if let Err(error) = key_marker::write_marker(&*store, cluster, Timestamp::now()) {
+        } else if let Err(error) =
+            decryption_marker::write_marker(&*store, cluster, Timestamp::now())
+        {
             output::note(&format!(
                 "the private key is valid, but this result could not be recorded at the \
                  destination: {error}. `kubectl lifeboat status` may still remind you to verify \

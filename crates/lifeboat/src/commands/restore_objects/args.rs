@@ -1,7 +1,7 @@
 //! Defines the flags of `kubectl lifeboat restore`.
 
 use crate::commands::objects::in_cluster::NodeSelectionArgs;
-use crate::commands::objects::which::ObjectSelectorArgs;
+use crate::commands::objects::selector_args::ObjectSelectorArgs;
 use queries::BEFORE_DELETION;
 use std::path::PathBuf;
 

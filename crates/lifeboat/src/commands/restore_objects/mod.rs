@@ -5,30 +5,30 @@
 
 mod args;
 mod changes;
+mod fetched_objects;
 mod node_history;
-mod past;
 mod render;
-mod wanted;
+mod selection;
 
 use crate::cli::exit_code;
 use crate::cli::output;
 use crate::cli::runtime::runtime;
 use crate::commands::objects::in_cluster::get_command;
-use crate::commands::objects::which::PointInTimeArgs;
+use crate::commands::objects::selector_args::PointInTimeArgs;
 pub(crate) use args::Args;
 use args::OverwriteMode;
+use fetched_objects::FetchedObjects;
 use node_history::NodeHistory;
 use object_restore::cluster::{self, DynamicClient, PlanOptions, ValidatedRestorePlan};
 use object_restore::plan::{ObjectAction, ObjectId, ObjectRestoreOptions, gitops_warnings};
-use past::FetchedObjects;
 use queries::BEFORE_DELETION;
 use render::{print_event, qualified_name};
-use std::path::Path;
-use text::causes::with_causes;
-use wanted::{
+use selection::{
     is_partial_selection, missing_names, named_volumes, selected_namespace, split_by_name,
     with_dependencies,
 };
+use std::path::Path;
+use text::causes::with_causes;
 
 const NOT_APPLIED: &str = "No changes were made. Run again with --yes to apply this plan.";
 

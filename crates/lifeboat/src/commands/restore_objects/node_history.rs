@@ -1,15 +1,15 @@
 //! Answers the history queries of a restore by asking the backup servers on the nodes.
 
-use super::past::FetchedObjects;
 use crate::commands::objects::in_cluster::NodeSelectionArgs;
 use crate::commands::objects::in_cluster::{get_command, log_command};
-use crate::commands::objects::which::{ObjectSelectorArgs, PointInTimeArgs};
+use crate::commands::objects::selector_args::{ObjectSelectorArgs, PointInTimeArgs};
+use crate::commands::restore_objects::fetched_objects::FetchedObjects;
 use kube::Client;
 use object_restore::cluster::{
     HistoryError, ObjectHistory, ObjectLog, ObjectLogEntry, PastObjects, PointInTime,
 };
 use queries::BEFORE_DELETION;
-use queries::line::ResultLine;
+use queries::result_line::ResultLine;
 
 pub(super) struct NodeHistory<'n> {
     pub(super) nodes: &'n NodeSelectionArgs,

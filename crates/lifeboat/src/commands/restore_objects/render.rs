@@ -1,8 +1,8 @@
 //! Renders the plans and results of a restore and an undo.
 
 use super::changes::diff;
-use crate::cli::ask::report_step;
 use crate::cli::output;
+use crate::cli::prompt::report_step;
 use crate::commands::objects::print::{escape_if_terminal, yaml};
 use jiff::Timestamp;
 use object_restore::cluster::{

@@ -1,8 +1,8 @@
 //! Asks for confirmation of `space --delete` and shows its progress.
 
 use super::report::DeletableKind;
-use crate::cli::ask::{Confirmation, report_step};
 use crate::cli::output;
+use crate::cli::prompt::{Confirmation, report_step};
 use anyhow::Context;
 use etcd_space::delete_objects::{self, BulkDeleteEvent, DeletionCandidates};
 use etcd_space::plan::DeletableResource;

@@ -5,9 +5,9 @@
 use super::deletion::{confirm_and_delete, print_restore_hint};
 use super::flags::SpaceFlags;
 use super::report::{SpaceReport, overview};
-use crate::cli::ask::Confirmation;
 use crate::cli::exit_code;
 use crate::cli::output::{self, Format};
+use crate::cli::prompt::Confirmation;
 use crate::cli::runtime::runtime;
 use crate::commands::objects::in_cluster::NodeSelectionArgs;
 use anyhow::{anyhow, bail};

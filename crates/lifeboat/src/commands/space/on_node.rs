@@ -4,14 +4,14 @@
 use super::deletion::{confirm_and_delete, print_restore_hint};
 use super::flags::SpaceFlags;
 use super::report::{SpaceReport, overview};
-use crate::cli::ask::Confirmation;
 use crate::cli::exit_code;
 use crate::cli::flags::node::NodeArgs;
 use crate::cli::output::{self, Format};
+use crate::cli::prompt::Confirmation;
 use crate::cli::runtime::runtime;
 use crate::commands::cluster_restore::terminal::TerminalConsole;
+use crate::commands::objects::selector_args::EtcdPrefixArgs;
 use crate::commands::objects::top;
-use crate::commands::objects::which::EtcdPrefixArgs;
 use etcd_space::SpaceError;
 #[cfg(feature = "kubernetes")]
 use etcd_space::inspect_when_running;
@@ -27,7 +27,7 @@ use etcd_space::{delete_objects::DeletionCandidates, local_api_server};
 #[cfg(feature = "kubernetes")]
 use host::host_root::HostRoot;
 use policy::metadata::{ON_DEMAND, Trigger};
-use queries::line::TopReport;
+use queries::result_line::TopReport;
 use repository::directory::{DEFAULT_ROOT, Repository};
 use std::mem::ManuallyDrop;
 use std::path::PathBuf;

@@ -8,7 +8,7 @@ use etcd_space::plan::{
 };
 use jiff::Timestamp;
 use policy::quota::advice::cleanup_advice;
-use queries::line::ResourceUsage;
+use queries::result_line::ResourceUsage;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use text::shell::ShellCommand;

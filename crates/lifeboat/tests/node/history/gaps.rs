@@ -3,9 +3,9 @@
 use crate::support::node;
 use crate::support::node::restore::{read_log_of, restored, revision};
 use crate::support::node::{backup_once, names, text, told};
-use history::state_view::{KeyScope, RequestedPoint, StateUncertainty, StateView};
 use repository::change_log::ChangeLog;
 use repository::directory::Repository;
+use state_view::{KeyScope, RequestedPoint, StateUncertainty, StateView};
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -92,7 +92,7 @@ impl GapScenario {
 fn at(repository: &Path, revision: i64, key: Option<&str>) -> (Vec<String>, StateUncertainty) {
     let repository = Repository::open(repository).unwrap();
     let mut found = Vec::new();
-    let mut take = |one: history::state_view::PastKeyValue<'_>| {
+    let mut take = |one: state_view::PastKeyValue<'_>| {
         let name = text(Path::new(std::str::from_utf8(one.key).unwrap())).replace(ALL, "");
         found.push(format!("{name}={}", String::from_utf8_lossy(one.value)));
         ControlFlow::Continue(())

@@ -1,6 +1,6 @@
 //! Resolves a backup argument: a name, a path, or an off-site URL such as `s3://BUCKET/PREFIX`.
 
-use super::ask;
+use crate::cli::prompt;
 use restore::{
     INCARNATION_PROMPT, LATEST, RecoveryTarget, ResolvedRecoveryPoint, SelectedSnapshot,
     resolve_recovery_point, resolve_snapshot,
@@ -9,25 +9,39 @@ use std::ffi::OsStr;
 use std::path::Path;
 
 #[cfg(feature = "offsite")]
-use {
-    super::output,
-    super::progress_bar::TerminalProgress,
-    super::work::SignalGuard,
-    backup::stop::UntilStopped,
-    disk::durable_file,
-    disk::hidden_dir::HiddenDir,
-    offsite::download::error::FetchError,
-    offsite::download::foreign_snapshots,
-    offsite::encryption::Identities,
-    offsite::format::{Lineage, LineageId},
-    offsite::select::notice::SelectionNotice,
-    offsite::select::request::{BackupRequest, DownloadOptions},
-    offsite::store::{Store, StoreSettings, StoreUrl},
-    repository::directory::parse_backup_time,
-    repository::transfer::TransferError,
-    repository::verify::report::VerifyReport,
-    std::path::PathBuf,
-};
+use super::output;
+#[cfg(feature = "offsite")]
+use super::progress_bar::TerminalProgress;
+#[cfg(feature = "offsite")]
+use crate::cli::signal_guard::SignalGuard;
+#[cfg(feature = "offsite")]
+use backup::stop::UntilStopped;
+#[cfg(feature = "offsite")]
+use disk::durable_file;
+#[cfg(feature = "offsite")]
+use disk::hidden_dir::HiddenDir;
+#[cfg(feature = "offsite")]
+use offsite::download::error::FetchError;
+#[cfg(feature = "offsite")]
+use offsite::download::foreign_snapshots;
+#[cfg(feature = "offsite")]
+use offsite::encryption::Identities;
+#[cfg(feature = "offsite")]
+use offsite::format::{Lineage, LineageId};
+#[cfg(feature = "offsite")]
+use offsite::select::notice::SelectionNotice;
+#[cfg(feature = "offsite")]
+use offsite::select::request::{BackupRequest, DownloadOptions};
+#[cfg(feature = "offsite")]
+use offsite::store::{Store, StoreSettings, StoreUrl};
+#[cfg(feature = "offsite")]
+use repository::directory::parse_backup_time;
+#[cfg(feature = "offsite")]
+use repository::transfer::TransferError;
+#[cfg(feature = "offsite")]
+use repository::verify::report::VerifyReport;
+#[cfg(feature = "offsite")]
+use std::path::PathBuf;
 
 #[derive(Debug, Clone, clap::Args)]
 #[command(next_help_heading = "Off-site backups")]
@@ -207,7 +221,7 @@ pub(crate) fn download(
     let selection = request.select(
         store,
         options,
-        &|question, choices| Ok(ask::choose(question, choices)?.into()),
+        &|question, choices| Ok(prompt::choose(question, choices)?.into()),
         &notify,
     )?;
     let bar = TerminalProgress::new();
@@ -243,7 +257,7 @@ fn disambiguate_latest(chosen: SelectedSnapshot, root: &Path) -> anyhow::Result<
         return Ok(chosen);
     };
     Ok(SelectedSnapshot {
-        path: root.join(ask::choose(INCARNATION_PROMPT, &latest.options())?),
+        path: root.join(prompt::choose(INCARNATION_PROMPT, &latest.options())?),
         latest: None,
         ..chosen
     })

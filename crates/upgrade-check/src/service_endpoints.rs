@@ -1,6 +1,6 @@
 //! Tracks whether the Services that the API server calls have ready endpoints.
 
-use crate::seen::{ObservedObject, array_at, truncate_name};
+use crate::observed_object::{ObservedObject, array_at, truncate_name};
 use serde_json::Value;
 use std::collections::BTreeMap;
 

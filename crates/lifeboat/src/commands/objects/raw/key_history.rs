@@ -2,10 +2,10 @@
 
 use super::text::{JsonArray, base64, escape_bytes};
 use crate::cli::{exit_code, output};
-use crate::commands::objects::log_table::HistoryFormat;
+use crate::commands::objects::history_table::HistoryFormat;
 use crate::commands::objects::print::warning_printer;
 use jiff::Timestamp;
-use queries::raw::{KeyLogEntry, KeyLog, KeyRange};
+use queries::raw::{KeyLog, KeyLogEntry, KeyRange};
 use serde_json::{Value, json};
 use std::path::Path;
 use text::time::format_local;

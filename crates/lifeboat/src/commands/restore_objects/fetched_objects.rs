@@ -2,7 +2,7 @@
 
 use jiff::Timestamp;
 use object_restore::plan::ObjectId;
-use queries::line::{
+use queries::result_line::{
     ResultLine, display_name, earlier_state_warning, incomplete_message, unknown_state_message,
 };
 use serde_json::Value;

@@ -2,12 +2,12 @@
 
 use super::select::{describe_key_range, key_range, open_key_state, parse_point_in_time};
 use super::text::escape_bytes;
-use crate::cli::ask::Confirmation;
+use crate::cli::backup_source::SourceArgs;
 use crate::cli::flags::node::NodeArgs;
+use crate::cli::prompt::Confirmation;
 use crate::cli::runtime::runtime;
-use crate::cli::source::SourceArgs;
 use crate::cli::{exit_code, output};
-use crate::commands::objects::which::PointInTimeArgs;
+use crate::commands::objects::selector_args::PointInTimeArgs;
 use anyhow::{Context, ensure};
 use disk::scratch_file::ScratchDir;
 use etcd_client::MemberClient;

@@ -1,7 +1,7 @@
 //! Finds PodDisruptionBudgets that keep a node from being drained.
 
 use crate::finding::{Certainty, DISRUPTION_BUDGETS, FailurePhase, UpgradeFinding};
-use crate::seen::{ObservedObject, truncate_name};
+use crate::observed_object::{ObservedObject, truncate_name};
 use crate::selector::selects;
 use crate::upgrade::{Distribution, Upgrade};
 use jiff::{SignedDuration, Timestamp};

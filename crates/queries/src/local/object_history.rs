@@ -1,11 +1,11 @@
 //! Lists the newest changes to the selected objects.
 
-use super::newest::NewestEvents;
 use super::source::LocalHistory;
 use super::versions::{VersionReader, describe_change};
 use crate::error::{QueryError, Result};
-use crate::line::ResultLine;
+use crate::local::newest_events::NewestEvents;
 use crate::query::{LineSink, LogQuery};
+use crate::result_line::ResultLine;
 use jiff::Timestamp;
 use kubernetes_objects::stored::DecodedObject;
 use std::ops::ControlFlow;

@@ -1,9 +1,9 @@
 //! Converts the flags for raw keys into a key range and a point in time.
 
 use super::text::escape_bytes;
-use crate::cli::source::{ResolvedSource, SourceArgs};
+use crate::cli::backup_source::{ResolvedSource, SourceArgs};
 use crate::commands::objects::print::warning_printer;
-use crate::commands::objects::which::PointInTimeArgs;
+use crate::commands::objects::selector_args::PointInTimeArgs;
 use anyhow::{bail, ensure};
 use history::state_view::RequestedPoint;
 use queries::PointInTime;

@@ -1,9 +1,7 @@
 //! Reads keys and values at a point in time.
 
 use super::error::StateViewError;
-use crate::state_view::sources::{
-    KeyScope, RequestedPoint, StateSources, choose_sources, resolve_point,
-};
+use crate::sources::{KeyScope, RequestedPoint, StateSources, choose_sources, resolve_point};
 use change_log::key_index::KeyIndex;
 use change_log::{LogHistory, LogRecord, LoggedKeyState, MAX_RECORD_BYTES, covered_until};
 use disk::scratch_file;

@@ -4,7 +4,7 @@ use super::select::{describe_key_range, open_key_state, parse_point_in_time};
 use super::text::{JsonArray, base64, escape_bytes};
 use crate::cli::{exit_code, output};
 use crate::commands::objects::print::ObjectFormat;
-use crate::commands::objects::which::{HistorySourceArgs, PointInTimeArgs};
+use crate::commands::objects::selector_args::{HistorySourceArgs, PointInTimeArgs};
 use anyhow::ensure;
 use queries::raw::KeyRange;
 use serde_json::json;

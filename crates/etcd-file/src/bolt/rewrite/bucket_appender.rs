@@ -1,11 +1,11 @@
 //! Appends elements to a bucket. Full pages can be written as they complete, so memory stays
 //! bounded even for millions of elements.
 
-use super::change::BoltRewrite;
 use super::error::RewriteError;
 use super::pages::{BranchElement, LeafElement, MAX_ELEMENTS};
 use super::spine::{leaves_before, reusable_edge};
 use crate::bolt::meta::PAGE_HEADER_BYTES;
+use crate::bolt::rewrite::bucket_rewrite::BoltRewrite;
 
 /// Appends to a top-level bucket of any size. Only the branches from the root to the last leaf are
 /// rewritten; the leaf itself is reused.

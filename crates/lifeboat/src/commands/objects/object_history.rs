@@ -1,9 +1,12 @@
 //! Implements `etcd-lifeboat history`, which shows who changed objects and when.
 
-use super::log_table::{self, HistoryFormat};
-use super::which::{DEFAULT_NAMESPACE, HistorySourceArgs, ObjectSelectorArgs, parse_optional_time};
-use crate::commands::raw;
-use crate::commands::raw::select::{RawArgs, key_range};
+use crate::commands::objects::history_table;
+use crate::commands::objects::history_table::HistoryFormat;
+use crate::commands::objects::raw::key_history;
+use crate::commands::objects::raw::select::{RawArgs, key_range};
+use crate::commands::objects::selector_args::{
+    DEFAULT_NAMESPACE, HistorySourceArgs, ObjectSelectorArgs, parse_optional_time,
+};
 use jiff::Timestamp;
 use queries::{ClusterHistory, LogQuery, ObjectSelector};
 
@@ -60,18 +63,18 @@ pub(crate) struct LogArgs {
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let (which, how) = (&args.which, &args.how);
     if args.raw.raw {
-        let shown = raw::log::KeyLogOptions {
+        let shown = key_history::KeyLogOptions {
             since: parse_optional_time(how.since.as_deref())?.unwrap_or(Timestamp::MIN),
             limit: how.limit,
             has_values: how.patch,
             format: how.output,
         };
         let keys = key_range(&which.what, args.raw.prefix)?;
-        return raw::log::run(&keys, &args.place.backup_path, &shown);
+        return key_history::run(&keys, &args.place.backup_path, &shown);
     }
     let query = how.query(which.to_selector(DEFAULT_NAMESPACE))?;
     let (history, _download) = args.place.open()?;
-    log_table::print(how.output, how.patch, |sink| history.log(&query, sink))
+    history_table::print(how.output, how.patch, |sink| history.log(&query, sink))
 }
 
 impl LogArgs {

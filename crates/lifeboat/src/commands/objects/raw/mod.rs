@@ -4,7 +4,7 @@
 
 pub(crate) mod diff;
 pub(crate) mod get;
-pub(crate) mod log;
+pub(crate) mod key_history;
 pub(crate) mod restore_keys;
 pub(crate) mod select;
 mod text;

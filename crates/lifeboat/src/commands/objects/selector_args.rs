@@ -1,8 +1,8 @@
 //! Defines the flags that select objects (as in `kubectl get`), a point in time and a source.
 
 use super::print::warning_printer;
+use crate::cli::backup_source::{ResolvedSource, SourceArgs};
 use crate::cli::output;
-use crate::cli::source::{ResolvedSource, SourceArgs};
 use jiff::{Timestamp, Zoned};
 use kubernetes_objects::Selector;
 use kubernetes_objects::selection::parse_resource_args;

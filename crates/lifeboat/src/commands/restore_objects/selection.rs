@@ -1,6 +1,6 @@
 //! Converts the user's selection of objects into queries for the backup servers.
 
-use crate::commands::objects::which::ObjectSelectorArgs;
+use crate::commands::objects::selector_args::ObjectSelectorArgs;
 use kubernetes_objects::selection::{ALL, ResourceArg, VOLUMES, parse_resource_args};
 use serde_json::Value;
 

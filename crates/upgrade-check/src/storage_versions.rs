@@ -4,14 +4,14 @@
 //! custom resource whose version is missing from its CRD (kubernetes/apiextensions-apiserver:
 //! `pkg/apiserver/conversion/converter.go`).
 
-use crate::backends::{Backends, ServiceRef, describe_problem};
 use crate::etcd::etcdctl;
 use crate::finding::{
     CONVERSION_WEBHOOKS, Certainty, FailurePhase, NameSample, OLD_CUSTOM_VERSIONS,
     UNREADABLE_CUSTOM_RESOURCES, UNREADABLE_OBJECTS, UpgradeFinding,
 };
+use crate::observed_object::{ObservedObject, truncate_name};
 use crate::releases::{UndecodableVersion, releases};
-use crate::seen::{ObservedObject, truncate_name};
+use crate::service_endpoints::{Backends, ServiceRef, describe_problem};
 use crate::upgrade::{Distribution, Upgrade};
 use kubernetes_objects::built_in_resources;
 use serde_json::{Value, json};

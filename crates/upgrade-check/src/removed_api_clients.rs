@@ -3,8 +3,8 @@
 //! `pkg/util/managedfields/internal/capmanagers.go`).
 
 use crate::finding::{Certainty, FailurePhase, NameSample, OLD_CLIENTS, UpgradeFinding};
+use crate::observed_object::{ObservedObject, truncate_name};
 use crate::releases::releases;
-use crate::seen::{ObservedObject, truncate_name};
 use crate::upgrade::Upgrade;
 use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeMap;

@@ -2,7 +2,7 @@
 
 use super::error::StateViewError;
 use super::key_set::{KeySet, KeySetBuilder};
-use crate::state_view::sources::RequestedPoint;
+use crate::sources::RequestedPoint;
 use change_log::{IncarnationId, LogHistory, LogRecordKind, RevisionMark};
 use disk::scratch_file::ScratchDir;
 use jiff::{SignedDuration, Timestamp};
@@ -10,7 +10,7 @@ use kubernetes_objects::{is_terminating, written_at};
 use repository::directory::Repository;
 use repository::timeline;
 use repository::timeline::Timeline;
-use repository::timeline::at_time::TimeLookup;
+use repository::timeline::time_lookup::TimeLookup;
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::ControlFlow;

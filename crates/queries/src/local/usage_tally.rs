@@ -1,7 +1,7 @@
 //! Adds up sizes and changes by resource and namespace for `top`, in bounded memory. A cluster with
 //! 10,000 namespaces has hundreds of thousands of such groups.
 
-use crate::line::ResourceUsage;
+use crate::result_line::ResourceUsage;
 use disk::scratch_file::ScratchDir;
 use etcd_file::sorter::Sorter;
 use serde::{Deserialize, Serialize};

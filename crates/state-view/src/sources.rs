@@ -3,7 +3,7 @@
 use super::error::StateViewError;
 use change_log::{IncarnationId, SegmentName, covered_until};
 use jiff::Timestamp;
-use repository::timeline::at_time::TimeLookup;
+use repository::timeline::time_lookup::TimeLookup;
 use repository::timeline::{Timeline, TimelineBackup, TimelinePoint, UnknownStateReason};
 use std::path::Path;
 

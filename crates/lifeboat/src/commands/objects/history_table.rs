@@ -4,7 +4,7 @@ use super::print::stream;
 use crate::cli::exit_code;
 use crate::cli::output;
 use queries::LineSink;
-use queries::line::{ObjectChangeEvent, ResultLine, display_name};
+use queries::result_line::{ObjectChangeEvent, ResultLine, display_name};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;

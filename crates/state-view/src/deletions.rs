@@ -3,8 +3,8 @@
 use super::changes::{ChangeHistory, KeyChange, LogSpan};
 use super::error::StateViewError;
 use super::key_set::KeySetBuilder;
-use crate::state_view::sources::RequestedPoint;
-use crate::state_view::view::PastKeyValue;
+use crate::sources::RequestedPoint;
+use crate::view::PastKeyValue;
 use etcd_file::sorter::{descending, from_descending};
 use jiff::{SignedDuration, Timestamp};
 use std::collections::VecDeque;

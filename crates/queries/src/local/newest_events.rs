@@ -1,7 +1,7 @@
 //! Selects the newest events for `log`. Up to 65,535 can be asked for, each with old and new
 //! values, so they are kept in a sorter, which spills to temporary files.
 
-use crate::line::{ObjectChangeEvent, ResultLine};
+use crate::result_line::{ObjectChangeEvent, ResultLine};
 use disk::scratch_file::ScratchDir;
 use etcd_file::sorter::{SortedRecords, Sorter, descending};
 use jiff::Timestamp;
