@@ -3,10 +3,10 @@
 
 use crate::error::{QueryError, Result};
 use disk::regular_file::RegularFile;
-use history::state_view::{ChangeHistory, PastKeyValue, StateView};
 use jiff::Timestamp;
 use kubernetes_objects::selection::{DEFAULT_KEY_ROOTS, KeyRoots, starts_with_default_root};
 use repository::directory::Repository;
+use state_view::{ChangeHistory, PastKeyValue, StateView};
 use std::cell::RefCell;
 use std::ops::ControlFlow;
 

@@ -178,7 +178,7 @@ fn row(line: &ResultLine) -> Option<[String; 4]> {
                 None => format!(
                     "gap in the change log: changes from {} to {} were not recorded",
                     format_local(*from),
-                    local(*to)
+                    format_local(*to)
                 ),
             },
         ]),

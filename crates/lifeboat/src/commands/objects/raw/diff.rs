@@ -4,9 +4,9 @@ use super::text::{JsonArray, base64, escape_bytes};
 use crate::cli::exit_code;
 use crate::cli::output::{self, Format};
 use crate::commands::objects::print;
-use history::state_view::RequestedPoint;
 use queries::raw::{self, KeyRange};
 use serde_json::json;
+use state_view::RequestedPoint;
 use std::path::Path;
 use text::escape::counted;
 

@@ -5,9 +5,9 @@ use crate::cli::backup_source::{ResolvedSource, SourceArgs};
 use crate::commands::objects::print::warning_printer;
 use crate::commands::objects::selector_args::PointInTimeArgs;
 use anyhow::{bail, ensure};
-use history::state_view::RequestedPoint;
 use queries::PointInTime;
 use queries::raw::{KeyRange, KeyState};
+use state_view::RequestedPoint;
 use std::ffi::OsStr;
 use std::path::Path;
 
