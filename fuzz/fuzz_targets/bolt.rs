@@ -2,8 +2,8 @@
 //! fuzzer would find them.
 #![no_main]
 
-use etcd_file::bolt::Bolt;
-use etcd_file::check::{Origin, check};
+use etcd_file::bolt::BoltFile;
+use etcd_file::check::{FileOrigin, check};
 use etcd_file::mvcc::hash_kv;
 use etcd_lifeboat_fuzz::{fix_checksums, scratch};
 use libfuzzer_sys::fuzz_target;
@@ -12,7 +12,7 @@ use std::ops::ControlFlow;
 fuzz_target!(|data: &[u8]| {
     let mut file = data.to_vec();
     fix_checksums(&mut file);
-    for origin in [Origin::Snapshot, Origin::Database] {
+    for origin in [FileOrigin::Snapshot, FileOrigin::Database] {
         let mut done = 0;
         let checked = check(&file, origin, &scratch, &mut |bytes| {
             done += bytes;
@@ -23,9 +23,11 @@ fuzz_target!(|data: &[u8]| {
         if checked.structure.errors() > 0 {
             return;
         }
-        if let (Some(summary), Ok(bolt)) = (checked.summary, Bolt::open(&file)) {
+        if let (Some(summary), Ok(bolt)) = (checked.summary, BoltFile::open(&file)) {
             let compacted = summary.compact_revision;
-            let _ = hash_kv(&bolt, &summary, compacted, &mut |_| ControlFlow::Continue(()));
+            let _ = hash_kv(&bolt, &summary, compacted, &mut |_| {
+                ControlFlow::Continue(())
+            });
         }
     }
 });

@@ -1,8 +1,8 @@
 //! Fuzzes reading a database and its WAL: any keyspace that can be read must equal itself.
 #![no_main]
 
-use etcd_file::keyspace::{Fingerprints, LiveKeys, Replayed, compare, read, replay};
-use etcd_file::raft::Segment;
+use etcd_file::keyspace::{LiveKeys, ReplayOutcome, ValueFingerprinter, compare, read, replay};
+use etcd_file::raft::WalSegment;
 use etcd_lifeboat_fuzz::{fix_checksums, scratch};
 use libfuzzer_sys::fuzz_target;
 use std::ops::ControlFlow;
@@ -48,26 +48,31 @@ fuzz_target!(|data: &[u8]| {
     let Some((data, len)) = data.split_last_chunk() else {
         return;
     };
-    let requests = data.len().saturating_sub(usize::from(u16::from_le_bytes(*len)));
+    let requests = data
+        .len()
+        .saturating_sub(usize::from(u16::from_le_bytes(*len)));
     let (database, requests) = data.split_at(requests);
     let mut file = database.to_vec();
     fix_checksums(&mut file);
-    let mut fingerprints = Fingerprints::default();
+    let mut fingerprints = ValueFingerprinter::default();
     let Ok(keys) = read(&file, &mut fingerprints, &scratch, &mut |_| {
         ControlFlow::Continue(())
     }) else {
         return;
     };
     let log = log(requests);
-    let segments = [Segment {
+    let segments = [WalSegment {
         name: "0000000000000000-0000000000000000.wal".into(),
         bytes: &log,
     }];
-    let nothing = Replayed::default();
+    let nothing = ReplayOutcome::default();
     let replayed = replay(&file, &keys, &segments, &mut fingerprints, &scratch);
-    for log in [Some(&nothing), replayed.as_ref().ok()].into_iter().flatten() {
-        let mut one = LiveKeys::of(&keys, log);
-        let mut other = LiveKeys::of(&keys, log);
+    for log in [Some(&nothing), replayed.as_ref().ok()]
+        .into_iter()
+        .flatten()
+    {
+        let mut one = LiveKeys::new(&keys, log);
+        let mut other = LiveKeys::new(&keys, log);
         let mut last = None;
         let mut count = 0;
         while let Some(key) = one.next().expect("memory can be read") {
@@ -75,7 +80,7 @@ fuzz_target!(|data: &[u8]| {
             last = Some(key.key);
             count += 1;
         }
-        let mut one = LiveKeys::of(&keys, log);
+        let mut one = LiveKeys::new(&keys, log);
         let unchanged = compare(
             &mut one,
             &mut other,

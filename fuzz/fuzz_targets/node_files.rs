@@ -2,8 +2,8 @@
 //! files.
 #![no_main]
 
-use platform::{NodeFiles, find};
 use libfuzzer_sys::fuzz_target;
+use platform::{NodeFiles, locate_etcd};
 use std::io;
 
 /// The files that discovery reads. The simulated node has one of them.
@@ -35,7 +35,11 @@ impl NodeFiles for Node<'_> {
         self.path.starts_with(path) || (self.certificates && !PATHS.contains(&path))
     }
 
-    fn names(&self, path: &str) -> Vec<String> {
+    fn resolve_file(&self, path: &str) -> Option<String> {
+        self.exists(path).then(|| path.into())
+    }
+
+    fn list_dir(&self, path: &str) -> Vec<String> {
         let rest = self.path.strip_prefix(path);
         let rest = rest.and_then(|rest| rest.strip_prefix('/'));
         rest.and_then(|rest| rest.split('/').next())
@@ -56,7 +60,7 @@ fuzz_target!(|data: &str| {
         text: &data[first.len_utf8()..],
         certificates: which / PATHS.len() % 2 == 0,
     };
-    match find(&node) {
+    match locate_etcd(&node) {
         Ok(found) => assert!(found.endpoint.starts_with("http")),
         Err(error) => assert!(!error.to_string().is_empty()),
     }

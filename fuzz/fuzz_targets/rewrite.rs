@@ -1,50 +1,53 @@
 //! Fuzzes database rewriting: an intact database must stay intact and keep its other keys.
 #![no_main]
 
-use etcd_file::bolt::{Bolt, Entries, Entry, Rewrite, Visitor, check};
+use etcd_file::FileAccessError;
+use etcd_file::bolt::{BoltFile, BoltRewrite, BucketEntries, BucketEntry, BucketVisitor, check};
 use etcd_file::finding::Findings;
-use etcd_file::new_cluster::{Changes, change, facts};
-use etcd_file::Failure;
 use etcd_file::membership::MemberIdentity;
+use etcd_file::new_cluster::{ClusterChanges, apply_cluster_changes, read_database_info};
 use etcd_lifeboat_fuzz::fix_checksums;
 use libfuzzer_sys::fuzz_target;
 use std::ops::ControlFlow;
 
 struct Nothing;
 
-impl Visitor for Nothing {
+impl BucketVisitor for Nothing {
     fn bucket(&mut self, _: &[u8]) {}
 
-    fn entry(&mut self, _: Entry<'_>) -> Result<(), Failure> {
+    fn entry(&mut self, _: BucketEntry<'_>) -> Result<(), FileAccessError> {
         Ok(())
     }
 }
 
 fn errors(file: &Vec<u8>) -> Option<u64> {
-    let bolt = Bolt::open(file).ok()?;
+    let bolt = BoltFile::open(file).ok()?;
     let mut findings = Findings::default();
-    check(&bolt, &mut Nothing, &mut findings, &mut |_| ControlFlow::Continue(())).ok()?;
+    check(&bolt, &mut Nothing, &mut findings, &mut |_| {
+        ControlFlow::Continue(())
+    })
+    .ok()?;
     Some(findings.errors())
 }
 
 fuzz_target!(|data: &[u8]| {
     let mut file = data.to_vec();
     fix_checksums(&mut file);
-    let Ok(bolt) = Bolt::open(&file) else {
+    let Ok(bolt) = BoltFile::open(&file) else {
         return;
     };
-    let Ok(mut rewrite) = Rewrite::of(&bolt) else {
+    let Ok(mut rewrite) = BoltRewrite::new(&bolt) else {
         return;
     };
-    let _ = facts(&rewrite);
-    let before: Option<Entries> = rewrite.read(b"lease").ok();
-    let keys: Option<Entries> = rewrite.read(b"key").ok();
+    let _ = read_database_info(&rewrite);
+    let before: Option<BucketEntries> = rewrite.read(b"lease").ok();
+    let keys: Option<BucketEntries> = rewrite.read(b"key").ok();
     let members = vec![MemberIdentity::new("a", vec!["http://a:1".into()], "t")];
-    let changes = Changes {
+    let changes = ClusterChanges {
         members: Some(members),
         revision: Some(1 << 60),
     };
-    if change(&mut rewrite, &changes).is_err() {
+    if apply_cluster_changes(&mut rewrite, &changes).is_err() {
         return;
     }
     let Ok(rewritten) = rewrite.finish() else {
@@ -56,12 +59,16 @@ fuzz_target!(|data: &[u8]| {
     if errors(&file) != Some(0) {
         return;
     }
-    assert_eq!(errors(&changed), Some(0), "the changed file is damaged");
-    let bolt = Bolt::open(&changed).expect("it was written");
-    let rewrite = Rewrite::of(&bolt).expect("it was written");
+    assert_eq!(errors(&changed), Some(0), "the changed file is corrupt");
+    let bolt = BoltFile::open(&changed).expect("it was written");
+    let rewrite = BoltRewrite::new(&bolt).expect("it was written");
     assert_eq!(rewrite.read(b"lease").ok(), before);
     if let Some(mut keys) = keys {
-        let (last, value) = rewrite.read(b"key").expect("it was written").pop_last().expect("the bump");
+        let (last, value) = rewrite
+            .read(b"key")
+            .expect("it was written")
+            .pop_last()
+            .expect("the bump");
         keys.insert(last, value);
         assert_eq!(rewrite.read(b"key").ok(), Some(keys));
     }

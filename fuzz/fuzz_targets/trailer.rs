@@ -7,10 +7,12 @@ use std::ops::ControlFlow;
 
 fuzz_target!(|data: &[u8]| {
     let size = data.len() as u64;
-    match Trailer::of(size) {
+    match Trailer::from_file_size(size) {
         Trailer::Present { data_bytes } => {
             assert_eq!(data_bytes + 32, size);
-            let found = digests(&data.to_vec(), data_bytes, &mut |_| ControlFlow::Continue(()));
+            let found = digests(&data.to_vec(), data_bytes, &mut |_| {
+                ControlFlow::Continue(())
+            });
             let found = found.expect("memory can always be read");
             assert_eq!(found.stored[..], data[data.len() - 32..]);
         }
