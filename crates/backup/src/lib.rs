@@ -9,6 +9,8 @@
 //! backups in the same way. Long operations ask their monitor whether to continue, which is how
 //! SIGTERM ends them.
 //!
+//! A backup is flagged as not restorable by the same check that a restore applies.
+//!
 //! - [`node`]: discovers what to back up on this node.
 //! - `runner`: runs the stages in order.
 //! - `reclaim`, `space_guard`: free disk space beforehand, and protect the reserve while writing.

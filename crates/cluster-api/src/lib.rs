@@ -1,6 +1,9 @@
 //! Defines the custom resources, their defaults and limits, and when a node's backups are stale.
 //! Uses neither the network nor the clock.
 //!
+//! `Backup` and `EtcdBackup` belong to `lifeboat.etcd.io`. OpenShift's API groups, which released
+//! builds used, are also supported; the installed CRDs determine which group is in use.
+//!
 //! - [`resources`], [`offsite_target`]: the custom resources and their CRDs.
 //! - [`annotations`], [`settings`]: settings without a CRD field, and all settings of a `Backup`.
 //! - [`api_group`]: the API groups that the resources can be in.

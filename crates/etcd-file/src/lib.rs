@@ -4,12 +4,15 @@
 //! and [`Scratch`], so the caller controls all I/O. Every length read from a file is checked before
 //! use, and memory does not grow with the file size.
 //!
+//! A check reads each page once, through a 64 KiB buffer, and spills per-key state to scratch
+//! files.
+//!
 //! - [`bolt`]: bbolt pages, cursors, rewrites and the structural check.
 //! - [`mvcc`]: etcd's records, revisions, hashes and the content check.
 //! - [`check`], [`finding`]: all checks in a single pass, and their results.
 //! - [`membership`], [`raft`]: members, the WAL and raft snapshots.
 //! - [`new_cluster`]: preparing a database to seed a new cluster.
-//! - [`later_state`]: rolling a database forward or back.
+//! - [`roll_forward`]: rolling a database forward or back.
 //! - [`keyspace`]: listing and comparing live keys, and replaying the WAL onto them.
 //! - [`snapshot_file`]: the SHA-256 trailer that `etcdctl snapshot save` writes.
 //! - [`sorter`]: external sorting.

@@ -1,6 +1,6 @@
 //! Decodes the keys and values that the API server stores in etcd. Performs no I/O.
 //!
-//! - `key`, `kind`, `values`, `lease`: map etcd keys and values to Kubernetes objects.
+//! - `key`, `kind`, `stored_fields`, `lease`: map etcd keys and values to Kubernetes objects.
 //! - [`stored`]: decodes values as `kubectl get -o json` shows them.
 //! - [`selection`], `resource`, `selector`: resolve resource names and selectors.
 //! - [`field_diff`]: compares two states of an object.

@@ -3,6 +3,11 @@
 //! Each controller reads from the cache, builds the desired objects, applies them and reports a
 //! status. Only the replica that holds the Lease runs the controllers.
 //!
+//! A replica that cannot renew the Lease exits, which is the only way to guarantee that it stops
+//! writing. Object names are derived from the request, so a retry never creates a duplicate. A CRD
+//! that other software installed is checked for compatibility but never modified, and each
+//! `Backup`'s settings are saved in a ConfigMap in case that CRD is replaced or removed.
+//!
 //! - [`run`]: waits for the cluster and the Lease, then runs the controllers.
 //! - `cache`: watches the cluster's objects.
 //! - `controllers`: the controllers and their pure planning functions.

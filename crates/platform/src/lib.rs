@@ -4,6 +4,9 @@
 //! an error that names what is missing, because a wrong guess is worse than a clear message. All
 //! paths are absolute paths on the node, read through [`NodeFiles`].
 //!
+//! Discovery, the operator, the admission policies and `cluster-restore` share one platform table,
+//! so a new platform needs only an entry and a fixture tree in `test-support`.
+//!
 //! - `platforms`: the platform table and entry points. Each platform has its own module.
 //! - `located_etcd`: the detection result and its errors.
 //! - `host_mounts`: the host paths that pods mount.

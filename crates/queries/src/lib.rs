@@ -1,10 +1,11 @@
 //! Answers queries about the past state of a cluster: `get`, `history`, `diff`, `top` and
 //! `upgrade-check`.
 //!
-//! - [`ClusterHistory`]: the queries. Results go to a [`LineSink`], and warnings to an [`WarningHandler`] callback.
+//! - [`ClusterHistory`]: the queries. Results go to a [`LineSink`], and warnings to a
+//!   [`WarningHandler`].
 //! - [`local`]: reads a backup directory or one snapshot.
 //! - `remote` (feature `kubernetes`): runs the same queries in the pods of backup servers.
-//! - [`mod@line`]: the results, which are also the wire format between the two.
+//! - [`result_line`]: the results, which are also the wire format between the two.
 //! - [`raw`]: queries for plain etcd keys.
 
 mod error;

@@ -2,6 +2,11 @@
 //!
 //! The crate prints nothing. A [`Console`] shows progress and asks for confirmation.
 //!
+//! Each recovery option is validated by the code that performs the restore, so advice never rests
+//! on metadata alone. The administrator must list each unreachable member, because it could still
+//! be running with the old data. On platforms that have their own restore tools, the commands for
+//! those tools are shown instead.
+//!
 //! - `inspect`, [`diagnosis`]: examine the node, its peers and its backups, and propose a command.
 //! - `preflight`, [`compatibility`]: check a restore before it changes anything.
 //! - `operations`, [`journal`]: start, resume and roll back journaled operations.

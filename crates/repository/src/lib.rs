@@ -1,5 +1,8 @@
 //! Manages a node's backup directory.
 //!
+//! A node uploads only its own backups. It recognizes them by the directory's ID in their metadata,
+//! which survives restores and node renames.
+//!
 //! - [`directory`]: its layout, its lock, shared blocks, and which backups were taken locally.
 //! - [`verify`]: verifies plain and compressed snapshots, and scrubs and repairs retained backups.
 //! - [`prune`]: applies retention.

@@ -4,6 +4,9 @@
 //! that must change are rewritten, and a single rename publishes the result. A crash leaves nothing
 //! that etcd would start from, and the next restore starts over.
 //!
+//! A restored cluster is isolated from the old one: its token is derived from the restored data,
+//! and its revision is bumped past any that clients may have seen.
+//!
 //! - `select_snapshot`, `source`, [`options`]: choose and open what to restore.
 //! - `plan`, [`new_cluster`]: decide the members, token and revision without changing anything.
 //! - `data_dir`, `leftovers`: build the directory and clean up after interruptions.

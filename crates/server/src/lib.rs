@@ -3,6 +3,10 @@
 //! Each has a `run` function that takes plain options and logs through `tracing`. The caller sets
 //! up the runtime, logging, signal handling and the sandbox.
 //!
+//! A panic in the backup server affects only its task: a backup is reported as failed, and a
+//! background task is restarted. The operator, like a CLI command, exits on a panic, so that the
+//! failure is noticed.
+//!
 //! - `main_loop`, `plan`, `run_failure`: take backups on a schedule and retry failed ones.
 //! - `tasks`, `upload`: background work, which `supervisor` restarts after a panic.
 //! - `state`: the state that the main loop and the tasks share.
