@@ -1,4 +1,4 @@
-//! `cargo xtask test`.
+//! Implements `cargo xtask test`, which runs the lints and one of four test suites.
 
 use crate::{dist, image};
 use anyhow::{Context, Result, bail};
@@ -26,18 +26,22 @@ const QUICK: [&str; 9] = [
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// A first look in about a minute, when everything is built: unit tests, and the quick tests beside one etcd
-    #[arg(long, conflicts_with_all = ["all", "require_all"])]
+    /// Run only the unit tests and the fast integration tests
+    #[arg(long, conflicts_with_all = ["full", "all", "require_all"])]
     quick: bool,
+    /// Also run the slow tests that CI omits, and audit the operator's permissions
+    #[arg(long, conflicts_with = "all")]
+    full: bool,
     /// Fail if a test cannot run on this machine (also with CI=true)
     #[arg(long)]
     require_all: bool,
-    /// Every test there is, with the program as it ships, the oldest Rust, and all versions of etcd and Kubernetes: hours
+    /// Run every test, with the release binary, the minimum supported Rust version, and all etcd
+    /// and Kubernetes versions (takes hours)
     #[arg(long)]
     all: bool,
 }
 
-/// Runs the tests, and names at the end the tests that this machine cannot run.
+/// Runs the selected suite, and then lists the tests that this machine cannot run.
 pub(crate) fn run(args: &Args) -> Result<()> {
     let start = Instant::now();
     let runner = Runner::find();
@@ -53,7 +57,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     }
     run_command(cargo().args(["fmt", "--all", "--check"]))?;
     deny()?;
-    // All that follows uses this build. Cargo compiles a library again for a command that needs other features of it.
+    // Later steps reuse this build. Selecting fewer packages would change features and rebuild.
     run_command(cargo().args(["build", "--workspace", "--all-targets", "--quiet"]))?;
     let mut missing = etcd::provide();
     let mut kubernetes = Command::new(target_dir().join("debug/xtask-cluster"));
@@ -64,14 +68,21 @@ pub(crate) fn run(args: &Args) -> Result<()> {
         missing.push(format!("Kubernetes cannot be built: {error:#}"));
     }
     lint()?;
-    // The tests write what the API server was asked. Only this run counts.
+    // The tests record their API requests for the permission audit. Only this run may count.
     let _ = std::fs::remove_dir_all(target_dir().join("tmp/asked"));
     if args.all {
         all(&runner, &skips)?;
     } else {
-        run_tests(runner.tests(&["--workspace"]), &skips)?;
+        let mut tests = runner.tests(&["--workspace"]);
+        if matches!(runner, Runner::Nextest) && !args.full {
+            tests.arg("--profile=ci");
+        }
+        run_tests(tests, &skips)?;
     }
-    run_tests(runner.permission_audit(), &skips)?;
+    // The audit needs the requests of every cluster test.
+    if args.full || args.all {
+        run_tests(runner.permission_audit(), &skips)?;
+    }
     println!(
         "\nall tests that can run here passed, in {} s",
         start.elapsed().as_secs()
@@ -95,44 +106,44 @@ fn quick(runner: &Runner, skips: &tempfile::NamedTempFile) -> Result<()> {
     integration.arg("--").args(QUICK);
     run_tests(runner.tests(&["--workspace", "--lib", "--bins"]), skips)?;
     run_tests(integration, skips)?;
-    // The tests build the program with Kubernetes only.
-    run_command(cargo().args(ON_A_NODE).args(STRICTLY))
+    // The tests build only the default features.
+    run_command(cargo().args(CLIPPY_NODE_ONLY).args(DENY_WARNINGS))
 }
 
-const STRICTLY: [&str; 4] = ["--quiet", "--", "-D", "warnings"];
-/// The program without Kubernetes has all that depends on the architecture.
-const ON_A_NODE: [&str; 4] = ["clippy", "-p", "lifeboat", "--no-default-features"];
+const DENY_WARNINGS: [&str; 4] = ["--quiet", "--", "-D", "warnings"];
+/// The build without Kubernetes support contains all architecture-specific code.
+const CLIPPY_NODE_ONLY: [&str; 4] = ["clippy", "-p", "lifeboat", "--no-default-features"];
 
 fn lint() -> Result<()> {
     let all = ["clippy", "--workspace", "--all-targets"];
-    run_command(cargo().args(all).args(STRICTLY))?;
-    // That a release can be built for the other architecture is seen here, and in a minute.
+    run_command(cargo().args(all).args(DENY_WARNINGS))?;
+    // This checks cheaply that a release can be built for the other architecture.
     let mut clippy = cargo();
-    clippy.args(ON_A_NODE);
+    clippy.args(CLIPPY_NODE_ONLY);
     if let Err(error) = dist::compile_for_the_other(&mut clippy) {
         println!("the other architecture is not checked: {error:#}");
         clippy = cargo();
-        clippy.args(ON_A_NODE);
+        clippy.args(CLIPPY_NODE_ONLY);
     }
-    run_command(clippy.args(STRICTLY))?;
+    run_command(clippy.args(DENY_WARNINGS))?;
     let mut doc = cargo();
     doc.args(["doc", "--workspace", "--no-deps", "--quiet"]);
     run_command(doc.env("RUSTDOCFLAGS", "-D warnings"))
 }
 
-/// Also the tests that are ignored because they take long.
+/// Runs every test, including those that are ignored because they are slow.
 fn all(runner: &Runner, skips: &tempfile::NamedTempFile) -> Result<()> {
-    oldest_rust()?;
+    minimum_rust_version()?;
     let image = image::for_this_machine()?;
     let mut tests = runner.all_tests();
     tests.env(IMAGE, image);
     run_tests(tests, skips)?;
-    // The main job once more beside each other version.
+    // Repeat the backup tests with each of the other etcd versions.
     for version in VERSIONS
         .into_iter()
         .filter(|version| *version != EtcdMinorVersion(3, 6))
     {
-        println!("beside etcd {version}:");
+        println!("with etcd {version}:");
         let mut tests = runner.tests(&["-p", "lifeboat", "--test", "node", "--"]);
         tests.args([
             "server::scheduled_backups::",
@@ -142,8 +153,8 @@ fn all(runner: &Runner, skips: &tempfile::NamedTempFile) -> Result<()> {
         tests.env(ETCD_VERSION_ENV, version.to_string());
         run_tests(tests, skips)?;
     }
-    beside_other_stores(runner, skips)?;
-    // A debug build needs an hour for it.
+    other_object_stores(runner, skips)?;
+    // This test takes an hour in a debug build.
     let mut year = cargo();
     year.args([
         "test",
@@ -160,18 +171,18 @@ fn all(runner: &Runner, skips: &tempfile::NamedTempFile) -> Result<()> {
     image::run()
 }
 
-/// Copies off the node, with other servers of S3 than the usual one. Their programs are not built here.
-fn beside_other_stores(runner: &Runner, skips: &tempfile::NamedTempFile) -> Result<()> {
+/// Tests off-site backups against other S3 servers, if they are installed.
+fn other_object_stores(runner: &Runner, skips: &tempfile::NamedTempFile) -> Result<()> {
     for (store, program) in [("minio", "minio"), ("seaweedfs", "weed")] {
         if Command::new(program).arg("--help").output().is_err() {
-            let skip = format!("copies in {store}: {program} is not on the PATH\n");
+            let skip = format!("off-site backups in {store}: {program} is not on the PATH\n");
             std::fs::OpenOptions::new()
                 .append(true)
                 .open(skips.path())?
                 .write_all(skip.as_bytes())?;
             continue;
         }
-        println!("beside {store}:");
+        println!("with {store}:");
         let mut tests = runner.tests(&["-p", "offsite", "--test", "integration", "stores::"]);
         tests.env(OTHER_STORE, store);
         run_tests(tests, skips)?;
@@ -204,7 +215,7 @@ fn report_skipped(skipped: &[String], require_all: bool) -> Result<()> {
     Ok(())
 }
 
-/// Licences, sources and duplicate versions of the dependencies, if the tool is installed.
+/// Checks the dependencies' licenses, sources and duplicates, if cargo-deny is installed.
 fn deny() -> Result<()> {
     if !has("deny") {
         println!("dependencies are not checked: cargo-deny is not installed");
@@ -221,9 +232,9 @@ fn deny() -> Result<()> {
     run_command(cargo().args(checks))
 }
 
-/// The oldest Rust that Cargo.toml promises, if rustup can have it. Clippy finds what it does not have in its library, so this
-/// is not in every run: it compiles all dependencies once more.
-fn oldest_rust() -> Result<()> {
+/// Checks the build with the minimum supported Rust version. This recompiles every dependency, so
+/// ordinary runs rely on Clippy to find library items that are too new.
+fn minimum_rust_version() -> Result<()> {
     let manifest = std::fs::read_to_string(root().join("Cargo.toml"))?;
     let version = manifest
         .lines()
@@ -241,7 +252,7 @@ fn oldest_rust() -> Result<()> {
         .args(["-p", "lifeboat", "--target-dir"])
         .arg(target_dir().join("oldest-rust"))
         .current_dir(root())
-        // Those of the cargo that runs this.
+        // These are inherited from the cargo process that runs this task.
         .env_remove("RUSTUP_TOOLCHAIN")
         .env_remove("CARGO");
     run_command(&mut check)
@@ -252,7 +263,7 @@ fn has(subcommand: &str) -> bool {
     version.is_ok_and(|output| output.status.success())
 }
 
-/// What runs the tests: `cargo nextest` runs tests of all files side by side, and says which are slow.
+/// The test runner. Only nextest runs test binaries in parallel and can select the CI subset.
 enum Runner {
     Nextest,
     Cargo,
@@ -280,12 +291,11 @@ impl Runner {
             Runner::Nextest => tests.args(["nextest", "run"]),
             Runner::Cargo => tests.args(["test", "--quiet"]),
         };
-        // A failed test hides none of the others.
         tests.arg("--no-fail-fast").args(which);
         tests
     }
 
-    /// All tests, also those that are ignored, but for what other tests start (`holds_…`) and what comes after them.
+    /// Includes ignored tests, except those that other tests start (`holds_…`) or that run later.
     fn all_tests(&self) -> Command {
         let mut tests = self.tests(&["--workspace"]);
         match self {

@@ -1,7 +1,7 @@
 //! Tests that every permission that the manifests grant is used.
 //!
-//! The other cluster tests record their API requests, and `cargo xtask test` runs this audit after
-//! them.
+//! The other cluster tests record their API requests, and `cargo xtask test --full` runs this audit
+//! after them.
 
 use crate::support::node::{lifeboat, told};
 use serde_json::Value;
@@ -98,7 +98,7 @@ fn granted() -> BTreeSet<(String, String)> {
 }
 
 #[test]
-#[ignore = "looks at what all the others have written down"]
+#[ignore = "reads the requests that the other cluster tests record"]
 fn every_granted_permission_is_used() {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("asked");
     let files: Vec<_> = std::fs::read_dir(&dir)
