@@ -56,7 +56,7 @@ fn fault_point() -> io::Result<()> {
 }
 
 #[cfg(not(debug_assertions))]
-fn step() -> io::Result<()> {
+fn fault_point() -> io::Result<()> {
     Ok(())
 }
 

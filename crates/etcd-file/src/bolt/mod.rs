@@ -8,7 +8,7 @@
 //! - `open`, `meta`, `page`, `bucket`, `freelist`: the file format.
 //! - `cursor`: iteration in key order.
 //! - `check`: the structural check.
-//! - `unused`: blocks that hold only free pages.
+//! - `free_blocks`: blocks that hold only free pages.
 //! - `rewrite`: new pages for a modified database.
 
 mod bitmap;

@@ -3,8 +3,8 @@
 //! `server/storage/schema`, `server/storage/mvcc`).
 //!
 //! - `revision`, `key_value`, `records`: record decoding and iteration.
-//! - `content`: the content check, built on `chains`, `gaps`, `keys`, `start` and `noticed`.
-//! - `hash_kv`, `live`: HashKV and the sizes of live keys.
+//! - `content`: the content check, built on `key_chains`, `gaps`, `keys`, `startup_checks` and `captured_values`.
+//! - `hash_kv`, `live_key_sizes`: HashKV and the sizes of live keys.
 
 pub(crate) mod buckets;
 mod captured_values;

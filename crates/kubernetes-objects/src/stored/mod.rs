@@ -1,7 +1,7 @@
 //! Decodes etcd values into objects as `kubectl get -o json` shows them.
 //!
 //! - `decode`, `types`: protobuf decoding, and the type table that drives it.
-//! - `special`, `crd`: types with a custom JSON form, and CRD version conversion.
+//! - `custom_json`, `crd`: types with a custom JSON form, and CRD version conversion.
 
 mod crd;
 mod custom_json;

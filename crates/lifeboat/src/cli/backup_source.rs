@@ -127,7 +127,7 @@ impl SourceArgs {
     }
 
     #[cfg(not(feature = "offsite"))]
-    fn find_before(
+    fn resolve_before(
         &self,
         text: &OsStr,
         root: &Path,
@@ -200,7 +200,7 @@ impl SourceArgs {
     }
 
     #[cfg(not(feature = "offsite"))]
-    pub(crate) fn bring_to(
+    pub(crate) fn download_if_url(
         &self,
         text: &str,
         _: &Path,

@@ -1,5 +1,5 @@
-//! Provides what the commands share: argument handling (`flags`, `source`, `help`), terminal I/O
-//! (`output`, `ask`, `progress_bar`), `logging`, `exit_code` and the async `runtime`.
+//! Provides what the commands share: argument handling (`flags`, `backup_source`, `help`), terminal I/O
+//! (`output`, `prompt`, `progress_bar`), `logging`, `exit_code` and the async `runtime`.
 
 pub(crate) mod backup_source;
 pub(crate) mod color;

@@ -1,7 +1,7 @@
 //! Resolves a name or `latest` to an off-site backup, and downloads it with fallbacks.
 //!
 //! [`latest`] makes the choice, [`stale_members`] detects nodes with outdated data, and
-//! [`succession`] follows a cluster across restores.
+//! [`cluster_succession`] follows a cluster across restores.
 
 mod candidates;
 pub mod cluster_succession;

@@ -8,7 +8,7 @@
 //! - `sources`: builds the [`Timeline`] from a repository.
 //! - `segment_links`: matches segments to the incarnations of backups.
 //! - `incarnation`, `describe`: the data types and their display.
-//! - [`at_time`], [`exact_time`]: resolve timestamps and revisions.
+//! - [`time_lookup`], [`exact_time`]: resolve timestamps and revisions.
 
 mod describe;
 mod error;

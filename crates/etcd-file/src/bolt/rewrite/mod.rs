@@ -4,7 +4,7 @@
 //! is rewritten past the high-water mark, so the database is unchanged until the metas are written.
 //! No free list is stored, so bbolt finds the orphaned pages when it opens the file.
 //!
-//! `change` replaces small buckets, `appending` and `spine` extend large ones, and `pages` encodes
+//! `bucket_rewrite` replaces small buckets, `bucket_appender` and `spine` extend large ones, and `pages` encodes
 //! the result.
 
 mod bucket_appender;

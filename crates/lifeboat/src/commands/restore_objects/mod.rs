@@ -1,6 +1,6 @@
 //! Implements `kubectl lifeboat restore` and its `--undo`, using the user's own permissions.
 //!
-//! `wanted` turns the arguments into queries, `node_history` and `past` fetch the objects from the
+//! `selection` turns the arguments into queries, `node_history` and `fetched_objects` fetch the objects from the
 //! backup servers, and `render` and `changes` print the plan.
 
 mod args;
