@@ -4,7 +4,7 @@
 use crate::LogPosition;
 use crate::database::{IngestError, SourceDatabase, append_stored};
 use crate::key_index::{KeyIndex, NewestRecord};
-use crate::record::{LogRecord, LogRecordKind};
+use crate::record::{LogRecord, LogRecordKind, has_any_prefix};
 use crate::segment_header::{LastRecord, RaftProgress, RevisionMark, SegmentHeader, VERSION};
 use crate::segment_name::IncarnationId;
 use crate::writer::SegmentWriter;
@@ -72,11 +72,7 @@ impl Batch {
             to: after,
             bytes: Vec::new(),
             items: Vec::new(),
-            last: LastRecord {
-                revision: 0,
-                sub: 0,
-                crc32c: 0,
-            },
+            last: LastRecord::default(),
         }
     }
 
@@ -187,8 +183,7 @@ impl Batch {
                 continue;
             };
             let first = self.record(first);
-            let mut prefixes = writing.left_out.iter();
-            if !prefixes.any(|prefix| first.key.starts_with(prefix.as_bytes())) {
+            if !has_any_prefix(first.key, writing.left_out) {
                 if first.has_predecessor() && !write_previous(&first, places, lookup, &mut writer)?
                 {
                     without_base += 1;

@@ -63,9 +63,12 @@ pub fn next_merge(stored: &[StoredSegment], max_bytes: u64) -> Option<SegmentMer
     ];
     for (period_s, least, thins) in levels {
         let period = |one: &StoredSegment| one.name.until.as_second().div_euclid(period_s);
-        let is_over = |one: &StoredSegment| match thins {
-            true => (newest.div_euclid(DAY_S) - period(one)).abs() >= DAYS_BEFORE_THINNING,
-            false => newest.div_euclid(period_s) != period(one),
+        let is_over = |one: &StoredSegment| {
+            if thins {
+                (newest.div_euclid(DAY_S) - period(one)).abs() >= DAYS_BEFORE_THINNING
+            } else {
+                newest.div_euclid(period_s) != period(one)
+            }
         };
         let mut start = 0;
         while let Some(first) = stored.get(start) {

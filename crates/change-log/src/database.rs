@@ -4,7 +4,7 @@
 use crate::LogPosition;
 use crate::error::SegmentError;
 use crate::key_index::{KeyIndexError, NewestRecord};
-use crate::record::{LogRecord, LogRecordKind, MAX_RECORD_BYTES, without_value};
+use crate::record::{LogRecord, LogRecordKind, MAX_RECORD_BYTES, has_any_prefix, without_value};
 use crate::segment::Segment;
 use crate::segment_header::{LastRecord, RaftProgress, SegmentHeader};
 use etcd_file::bolt::{
@@ -87,18 +87,16 @@ pub(crate) fn append_stored(
 ) -> Result<LogRecordKind, IngestError> {
     if value.len() > MAX_RECORD_BYTES as u64 {
         let content = KeyValue::decode(value)?;
-        let mut key = Vec::new();
-        value.for_each_chunk(content.key.start, content.key.end, |piece| {
-            key.extend_from_slice(piece)
-        })?;
+        let key = value.read_range(content.key.clone())?;
         out.extend(without_value(&key, &content));
         return Ok(LogRecordKind::PutWithoutValue);
     }
     out.reserve(value.len() as usize);
     value.for_each_chunk(0, value.len(), |piece| out.extend_from_slice(piece))?;
-    Ok(match is_deletion {
-        true => LogRecordKind::Deletion,
-        false => LogRecordKind::Put,
+    Ok(if is_deletion {
+        LogRecordKind::Deletion
+    } else {
+        LogRecordKind::Put
     })
 }
 
@@ -183,11 +181,7 @@ impl<'f> SourceDatabase<'f> {
         let Some(own) = LogRecord::parse(last, kind == LogRecordKind::Deletion, &stored) else {
             return Ok(false);
         };
-        let left_out = &segment.head().left_out;
-        if left_out
-            .iter()
-            .any(|prefix| own.key.starts_with(prefix.as_bytes()))
-        {
+        if has_any_prefix(own.key, &segment.head().left_out) {
             return Ok(true);
         }
         let mut logged = segment.records(own.key)?;

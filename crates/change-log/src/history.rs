@@ -1,7 +1,7 @@
 //! Queries the log for the versions and deletions of keys, and for their state at a revision.
 
 use crate::merged_segments::{IndexedSegmentError, MergedRecords};
-use crate::record::{LogRecord, LogRecordKind};
+use crate::record::{LogRecord, LogRecordKind, has_any_prefix};
 use crate::revision_marks::Marks;
 use crate::{LogPosition, RevisionMark, Segment, SegmentName};
 use etcd_file::mvcc::Revision;
@@ -155,9 +155,10 @@ impl<'f> LogHistory<'f> {
             ControlFlow::Break(())
         })?;
         let to = self.names.last().map_or(0, |name| name.to.main());
-        Ok(found.unwrap_or(match self.is_complete(key, revision, to) {
-            true => LoggedKeyState::NotChanged,
-            false => LoggedKeyState::Unknown,
+        Ok(found.unwrap_or(if self.is_complete(key, revision, to) {
+            LoggedKeyState::NotChanged
+        } else {
+            LoggedKeyState::Unknown
         }))
     }
 
@@ -208,7 +209,7 @@ impl<'f> LogHistory<'f> {
 
     fn omits_key(&self, segment: usize, key: &[u8]) -> bool {
         let left_out = self.segments.get(segment).map(|one| &one.head().left_out);
-        left_out.is_some_and(|all| all.iter().any(|prefix| key.starts_with(prefix.as_bytes())))
+        left_out.is_some_and(|all| has_any_prefix(key, all))
     }
 
     /// Returns the position up to which every change of `key` is logged, starting from `segment`.
@@ -251,10 +252,7 @@ impl<'f> LogHistory<'f> {
     /// Returns the CRC-32C of a revision's first record, if it is logged. Two incarnations with the
     /// same checksum had the same state at that revision.
     pub fn first_record_checksum(&self, revision: i64) -> Result<Option<u32>, IndexedSegmentError> {
-        let wanted = Revision {
-            main: revision,
-            sub: 0,
-        };
+        let wanted = Revision::first_of(revision);
         let in_segment = |index| move |error| IndexedSegmentError { index, error };
         for (index, (name, segment)) in self.named_segments().enumerate() {
             if name.after.includes(wanted) || !name.to.includes(wanted) {

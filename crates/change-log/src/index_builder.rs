@@ -42,9 +42,12 @@ pub fn build_key_index(
         Ok(())
     })?;
     out.write_all(&header.to_bytes())?;
-    let mut write = |entry: Entry| match entry.place.is_deletion {
-        true => Ok(()),
-        false => out.write_all(&entry.to_bytes()),
+    let mut write = |entry: Entry| {
+        if entry.place.is_deletion {
+            Ok(())
+        } else {
+            out.write_all(&entry.to_bytes())
+        }
     };
     if runs.file.is_none() {
         for entry in newest_per_key(&mut run) {

@@ -2,7 +2,7 @@
 
 use crate::bounded_reader::{SegmentWindow, SharedBlockCache, window_bytes};
 use crate::error::SegmentError;
-use crate::record::LogRecord;
+use crate::record::{LogRecord, has_any_prefix};
 use crate::segment::Segment;
 use crate::segment_header::{RevisionMark, SegmentHeader};
 use crate::writer::SegmentWriter;
@@ -18,7 +18,6 @@ const BUDGET_BYTES: usize = 16 << 20;
 #[derive(Debug, thiserror::Error)]
 #[error("{error}")]
 pub struct IndexedSegmentError {
-    /// The index of the segment that failed.
     pub index: usize,
     pub error: SegmentError,
 }
@@ -152,15 +151,11 @@ pub fn merge(
             head.left_out.push((*prefix).to_string());
         }
     }
-    let is_left_out = |key: &[u8]| {
-        left_out
-            .iter()
-            .any(|prefix| key.starts_with(prefix.as_bytes()))
-    };
+
     let mut writer = SegmentWriter::new(out, level)?;
     let mut merged = MergedRecords::new(segments.iter(), b"")?;
     while let Some((record, _)) = merged.next()? {
-        if !is_left_out(record.key) {
+        if !has_any_prefix(record.key, left_out) {
             writer.push(&record)?;
         }
     }

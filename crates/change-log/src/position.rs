@@ -53,14 +53,8 @@ impl LogPosition {
     #[must_use]
     pub fn next(self) -> Revision {
         match self.0.sub.checked_add(1) {
-            Some(sub) => Revision {
-                main: self.0.main,
-                sub,
-            },
-            None => Revision {
-                main: self.0.main.saturating_add(1),
-                sub: 0,
-            },
+            Some(sub) => Revision { sub, ..self.0 },
+            None => Revision::first_of(self.0.main.saturating_add(1)),
         }
     }
 }

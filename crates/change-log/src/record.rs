@@ -49,9 +49,10 @@ impl<'r> LogRecord<'r> {
     pub fn parse(revision: Revision, is_deletion: bool, stored: &'r [u8]) -> Option<Self> {
         Some(LogRecord {
             revision,
-            kind: match is_deletion {
-                true => LogRecordKind::Deletion,
-                false => LogRecordKind::Put,
+            kind: if is_deletion {
+                LogRecordKind::Deletion
+            } else {
+                LogRecordKind::Put
             },
             key: part(stored, decode(stored)?.key),
             stored,
@@ -147,6 +148,11 @@ impl RecordLocation {
             stored: block.get(self.stored.clone())?,
         })
     }
+}
+
+pub(crate) fn has_any_prefix(key: &[u8], prefixes: impl IntoIterator<Item: AsRef<[u8]>>) -> bool {
+    let mut prefixes = prefixes.into_iter();
+    prefixes.any(|prefix| key.starts_with(prefix.as_ref()))
 }
 
 /// Encodes a record as etcd would store it with an empty value.

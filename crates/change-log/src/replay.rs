@@ -6,7 +6,7 @@
 use crate::coverage::covered_until;
 use crate::database::{IngestError, SourceDatabase};
 use crate::merged_segments::{IndexedSegmentError, MergedRecords};
-use crate::record::{LogRecord, LogRecordKind, without_value};
+use crate::record::{LogRecord, LogRecordKind, has_any_prefix, without_value};
 use crate::{LogHistory, LogPosition, SegmentError};
 use etcd_file::finding::printable;
 use etcd_file::mvcc::{RecordKey, Revision};
@@ -210,10 +210,7 @@ impl LogHistory<'_> {
         // Keys that any one segment omits cannot be rolled forward.
         let left_out = between.iter().flat_map(|(_, one)| &one.head().left_out);
         let left_out: BTreeSet<_> = left_out.cloned().collect();
-        let is_left_out = |key: &[u8]| {
-            let mut prefixes = left_out.iter();
-            prefixes.any(|prefix| key.starts_with(prefix.as_bytes()))
-        };
+
         let mut sorting = ChangeSorter {
             sorter: Sorter::keep_all(scratch),
             leases: BTreeSet::new(),
@@ -231,7 +228,7 @@ impl LogHistory<'_> {
                 }
                 // Segments also hold the records that their changes replaced.
                 let is_change = !start.includes(record.revision) && end.includes(record.revision);
-                if !is_change || is_left_out(record.key) {
+                if !is_change || has_any_prefix(record.key, &left_out) {
                     continue;
                 }
                 if let Some(before) = waiting.replace(PendingRecord::new(&record)) {
@@ -319,9 +316,10 @@ impl RollForwardChanges {
         };
         let is_complete = self.left_out.is_empty();
         let Some((key, stored)) = self.sorted.next()? else {
-            return match is_complete && self.after.main < self.to {
-                true => Err(missing),
-                false => Ok(None),
+            return if is_complete && self.after.main < self.to {
+                Err(missing)
+            } else {
+                Ok(None)
             };
         };
         let key = RecordKey::parse(key).map_err(io::Error::other)?;

@@ -17,9 +17,10 @@ pub fn is_same_incarnation(
     other: &SourceDatabase<'_>,
 ) -> Result<Option<bool>, IngestError> {
     let (own, others) = (one.revision()?, other.revision()?);
-    let (later, earlier, revision) = match own < others {
-        true => (other, one, own),
-        false => (one, other, others),
+    let (later, earlier, revision) = if own < others {
+        (other, one, own)
+    } else {
+        (one, other, others)
     };
     match has_same_record(later, earlier, revision)? {
         None => has_same_keys(later, earlier, revision),
@@ -36,10 +37,7 @@ fn has_same_record(
     else {
         return Ok(None);
     };
-    let next = Revision {
-        main: revision.saturating_add(1),
-        sub: 0,
-    };
+    let next = Revision::first_of(revision.saturating_add(1));
     records.seek_before(&next.to_key())?;
     let Some(item) = records.next()? else {
         return Ok(None);
@@ -84,11 +82,11 @@ fn has_same_keys(
             wanted.remove(&created);
         }
     })?;
-    Ok(match wanted.is_empty() {
-        false => Some(false),
-        // Clusters that were set up in the same way share a few keys.
-        true => (count >= MIN_MATCHING_KEYS).then_some(true),
-    })
+    if !wanted.is_empty() {
+        return Ok(Some(false));
+    }
+    // Clusters that were set up in the same way share a few keys.
+    Ok((count >= MIN_MATCHING_KEYS).then_some(true))
 }
 
 /// Calls `each` with the key and create revision of every put.
@@ -104,12 +102,7 @@ fn for_each_put(
             continue;
         }
         let content = KeyValue::decode(&mut item.value)?;
-        let mut key = Vec::new();
-        item.value
-            .for_each_chunk(content.key.start, content.key.end, |piece| {
-                key.extend_from_slice(piece)
-            })?;
-        each(key, content.create_revision);
+        each(item.value.read_range(content.key)?, content.create_revision);
     }
     Ok(())
 }

@@ -25,7 +25,7 @@ impl RevisionMark {
 }
 
 /// Identifies a segment's last record. Another incarnation has a different one at this revision.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct LastRecord {
     pub revision: i64,
     pub sub: i64,

@@ -56,7 +56,7 @@ fn fault_point() -> io::Result<()> {
 }
 
 #[cfg(not(debug_assertions))]
-fn step() -> io::Result<()> {
+fn fault_point() -> io::Result<()> {
     Ok(())
 }
 
@@ -85,10 +85,7 @@ pub fn copy_executable(source: &RegularFile, place: &Path) -> io::Result<()> {
     file.set_permissions(Permissions::from_mode(DIR_MODE))?;
     sync(&file)?;
     rename(partial, place)?;
-    match place.parent() {
-        Some(parent) => sync_dir(parent),
-        None => Ok(()),
-    }
+    place.parent().map_or(Ok(()), sync_dir)
 }
 
 /// Creates a new directory that only its owner can access.
@@ -158,9 +155,10 @@ pub fn open_to_append(path: &Path) -> io::Result<File> {
         .mode(FILE_MODE)
         .custom_flags(flags.bits().cast_signed())
         .open(path)?;
-    match file.metadata()?.is_file() {
-        true => Ok(file),
-        false => Err(io::Error::other("not a regular file")),
+    if file.metadata()?.is_file() {
+        Ok(file)
+    } else {
+        Err(io::Error::other("not a regular file"))
     }
 }
 
@@ -336,10 +334,7 @@ fn replace_with(
     write(new, bytes)?;
     prepare(new)?;
     rename(new, path)?;
-    match path.parent() {
-        Some(parent) => sync_dir(parent),
-        None => Ok(()),
-    }
+    path.parent().map_or(Ok(()), sync_dir)
 }
 
 /// Syncs a directory, so that the names in it are durable.
@@ -367,8 +362,7 @@ pub fn move_to(from: &Path, to: &Path) -> io::Result<()> {
 /// already be removed.
 pub fn remove_recursive(path: &Path) -> io::Result<()> {
     if !path.symlink_metadata()?.is_dir() {
-        fault_point()?;
-        return std::fs::remove_file(path);
+        return remove_file(path);
     }
     // A filesystem mounted here is not part of the backup.
     if is_mount(path)? {
@@ -403,10 +397,7 @@ pub fn publish(partial: &Path, place: &Path) -> io::Result<()> {
         }
         renamed => renamed?,
     }
-    match place.parent() {
-        Some(parent) => sync_dir(parent),
-        None => Ok(()),
-    }
+    place.parent().map_or(Ok(()), sync_dir)
 }
 
 #[cfg(test)]

@@ -14,11 +14,7 @@ pub enum FileOpenError {
     #[error("cannot open {path}: {source}")]
     Open { path: PathBuf, source: io::Error },
     #[error("{path} is {found}, not a regular file")]
-    NotAFile {
-        path: PathBuf,
-        /// The type of file that was found.
-        found: &'static str,
-    },
+    NotAFile { path: PathBuf, found: &'static str },
     #[error("{path} {problem}")]
     Unusable { path: PathBuf, problem: String },
 }

@@ -35,7 +35,7 @@ pub fn create() -> io::Result<Box<dyn Scratch>> {
 /// Creates a temporary file in `$TMPDIR`, or else in `dir`.
 pub fn create_with_fallback_dir(dir: &Path) -> io::Result<Box<dyn Scratch>> {
     let dir = std::env::var_os("TMPDIR").unwrap_or_else(|| dir.into());
-    Ok(Box::new(ScratchFile(create_file(Path::new(&dir))?)))
+    Ok(Box::new(ScratchFile(create_in_temp_dir(Path::new(&dir))?)))
 }
 
 /// Returns `$TMPDIR`, or else `/var/tmp`.
@@ -43,15 +43,18 @@ pub fn dir() -> PathBuf {
     std::env::var_os("TMPDIR").map_or_else(|| DEFAULT_DIR.into(), PathBuf::from)
 }
 
+/// Creates a temporary file in `dir`, which is `$TMPDIR` or its fallback.
+pub fn create_in_temp_dir(dir: &Path) -> io::Result<File> {
+    create_file(dir).map_err(|error| {
+        let message = format!("{error}; set TMPDIR to another directory");
+        io::Error::new(error.kind(), message)
+    })
+}
+
 /// Creates a temporary file in `dir`, ignoring `$TMPDIR`.
 pub fn create_file(dir: &Path) -> io::Result<File> {
-    tempfile::tempfile_in(dir).map_err(|error| {
-        let dir = dir.display();
-        io::Error::new(
-            error.kind(),
-            format!("{dir}: {error}; set TMPDIR to another directory"),
-        )
-    })
+    tempfile::tempfile_in(dir)
+        .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", dir.display())))
 }
 
 impl ReadAt for ScratchFile {

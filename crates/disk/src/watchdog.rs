@@ -106,11 +106,7 @@ impl DiskWatchdog {
         what: &'static str,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, DiskHangError> {
-        let mut working = self.start(what, work)?;
-        match tokio::time::timeout(HANG_TIMEOUT, &mut working.task).await {
-            Ok(ended) => Ok(unwrap_or_resume_panic(ended)),
-            Err(_) => Err(self.mark_hung(&working, HANG_TIMEOUT)),
-        }
+        self.join(self.start(what, work)?).await
     }
 
     /// Runs a long operation. Fails after [`HANG_TIMEOUT`] without progress.

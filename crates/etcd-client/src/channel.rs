@@ -1,13 +1,19 @@
 //! Opens a gRPC channel to a member, with TLS, keepalives and timeouts.
 
 use crate::error::MemberError;
-use crate::socket::BufferedConnector;
 use crate::tls::pem_file::{read_certificates, read_client_certificate, read_client_key};
 use crate::tls::verifier::GoCompatibleVerifier;
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::rt::TokioIo;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
+use tokio::io::BufReader;
+use tokio::net::TcpStream;
+use tonic::codegen::http::Uri;
+use tonic::codegen::{BoxFuture, Service, StdError};
 use tonic::transport::{Channel, ClientTlsConfig, Endpoint, Identity};
 
 pub const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -38,6 +44,15 @@ pub struct ConnectionConfig {
     pub user: Option<EtcdCredentials>,
 }
 
+impl ConnectionConfig {
+    pub(crate) fn error(&self, problem: impl Into<String>) -> MemberError {
+        MemberError::Endpoint {
+            endpoint: self.endpoint.clone(),
+            problem: problem.into(),
+        }
+    }
+}
+
 /// Credentials for etcd's password authentication. `Debug` output omits the password.
 #[derive(Clone)]
 pub struct EtcdCredentials {
@@ -56,12 +71,8 @@ impl std::fmt::Debug for EtcdCredentials {
 /// Connects to the member. Returns the normalized URL and the channel.
 pub async fn open(connection: &ConnectionConfig) -> Result<(String, Channel), MemberError> {
     let url = endpoint_url(connection)?;
-    let endpoint_error = |problem: String| MemberError::Endpoint {
-        endpoint: connection.endpoint.clone(),
-        problem,
-    };
     let mut endpoint = Endpoint::from_shared(url.clone())
-        .map_err(|error| endpoint_error(error.to_string()))?
+        .map_err(|error| connection.error(error.to_string()))?
         // Some requests take minutes. Without keepalives, a power loss on the member would go
         // unnoticed until they time out.
         .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
@@ -74,7 +85,7 @@ pub async fn open(connection: &ConnectionConfig) -> Result<(String, Channel), Me
         let (config, trust) = load_tls_config(connection).await?;
         endpoint = endpoint
             .tls_config_with_verifier(config, Arc::new(trust))
-            .map_err(|error| endpoint_error(format_error_chain(&error)))?;
+            .map_err(|error| connection.error(format_error_chain(&error)))?;
     }
     // The timeout covers the TLS handshake, because a frozen member still accepts connections.
     let connecting = endpoint.connect_with_connector(BufferedConnector::new(DIAL_TIMEOUT));
@@ -92,13 +103,9 @@ pub async fn open(connection: &ConnectionConfig) -> Result<(String, Channel), Me
                 format_error_chain(&error),
                 handshake_hint(&url, &error)
             ),
-            refused: is_refused(&error),
+            refused: has_io_error_kind(&error, &[io::ErrorKind::ConnectionRefused]),
         })?;
     Ok((url, channel))
-}
-
-fn is_refused(error: &(dyn std::error::Error + 'static)) -> bool {
-    has_io_error_kind(error, &[io::ErrorKind::ConnectionRefused])
 }
 
 /// Suggests a likely cause for a failed TLS handshake.
@@ -126,24 +133,20 @@ fn has_io_error_kind(error: &(dyn std::error::Error + 'static), kinds: &[io::Err
 
 /// Returns the endpoint as a URL. The scheme defaults to https if a certificate is configured.
 fn endpoint_url(connection: &ConnectionConfig) -> Result<String, MemberError> {
-    let wrong = |problem: &str| MemberError::Endpoint {
-        endpoint: connection.endpoint.clone(),
-        problem: problem.into(),
-    };
     let given = connection.endpoint.trim();
     if given.is_empty() {
-        return Err(wrong(
-            "the endpoint is empty; specify a URL such as https://127.0.0.1:2379",
-        ));
+        return Err(
+            connection.error("the endpoint is empty; specify a URL such as https://127.0.0.1:2379")
+        );
     }
     if given.contains(',') {
-        return Err(wrong(
+        return Err(connection.error(
             "only one endpoint is allowed, because all requests must go to the same member",
         ));
     }
     match given.split_once("://") {
         Some(("http" | "https", _)) => Ok(given.into()),
-        Some(_) => Err(wrong("the scheme must be http or https")),
+        Some(_) => Err(connection.error("the scheme must be http or https")),
         None if connection.ca_file.is_some() || connection.cert_file.is_some() => {
             Ok(format!("https://{given}"))
         }
@@ -155,12 +158,8 @@ fn endpoint_url(connection: &ConnectionConfig) -> Result<String, MemberError> {
 async fn load_tls_config(
     connection: &ConnectionConfig,
 ) -> Result<(ClientTlsConfig, GoCompatibleVerifier), MemberError> {
-    let wrong = |problem: &str| MemberError::Endpoint {
-        endpoint: connection.endpoint.clone(),
-        problem: problem.into(),
-    };
     let ca = connection.ca_file.as_ref().ok_or_else(|| {
-        wrong(
+        connection.error(
             "https requires a CA certificate; specify one with --cacert. If this machine \
              already trusts the member's CA, use the system bundle, such as \
              /etc/ssl/certs/ca-certificates.crt",
@@ -181,7 +180,7 @@ async fn load_tls_config(
             config.identity(Identity::from_pem(cert, key))
         }
         (None, None) => config,
-        _ => return Err(wrong("--cert and --key must be used together")),
+        _ => return Err(connection.error("--cert and --key must be used together")),
     };
     Ok((config, trust))
 }
@@ -217,6 +216,44 @@ pub fn format_error_chain(error: &dyn std::error::Error) -> String {
         cause = error.source();
     }
     text
+}
+
+const BUFFER_BYTES: usize = 128 << 10;
+
+/// Opens TCP connections that are read through a buffer.
+///
+/// rustls reads about one TLS record at a time (`prepare_read` in `msgs/deframer/buffers.rs`). A
+/// snapshot of 21 MiB took 1,566 reads from the socket that way, and 203 with this buffer.
+struct BufferedConnector(HttpConnector);
+
+impl BufferedConnector {
+    fn new(timeout: Duration) -> Self {
+        let mut tcp = HttpConnector::new();
+        // tonic adds TLS to the connection.
+        tcp.enforce_http(false);
+        tcp.set_nodelay(true);
+        // The timeout is divided among the addresses of a host name.
+        tcp.set_connect_timeout(Some(timeout));
+        BufferedConnector(tcp)
+    }
+}
+
+impl Service<Uri> for BufferedConnector {
+    type Response = TokioIo<BufReader<TcpStream>>;
+    type Error = StdError;
+    type Future = BoxFuture<Self::Response, StdError>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), StdError>> {
+        self.0.poll_ready(context).map_err(Into::into)
+    }
+
+    fn call(&mut self, uri: Uri) -> Self::Future {
+        let connecting = self.0.call(uri);
+        Box::pin(async move {
+            let socket = connecting.await?.into_inner();
+            Ok(TokioIo::new(BufReader::with_capacity(BUFFER_BYTES, socket)))
+        })
+    }
 }
 
 #[cfg(test)]

@@ -29,9 +29,8 @@ pub(super) async fn get(connection: &ConnectionConfig, path: &str) -> Result<Byt
 
 async fn fetch(connection: &ConnectionConfig, path: &str) -> Result<Bytes, MemberError> {
     let (url, mut channel) = open(connection).await?;
-    let failed = |error: &dyn Error| MemberError::Endpoint {
-        endpoint: connection.endpoint.clone(),
-        problem: format!("cannot read {path}: {}", format_error_chain(error)),
+    let failed = |error: &dyn Error| {
+        connection.error(format!("cannot read {path}: {}", format_error_chain(error)))
     };
     let text = if let Some(address) = url.strip_prefix("http://") {
         // Without TLS, etcd accepts HTTP/2 only for gRPC (`server/embed/serve.go`).

@@ -28,12 +28,7 @@ impl MemberClient {
         let client = KvClient::new(self.channel.clone());
         let mut client = client.max_decoding_message_size(MAX_RESPONSE_BYTES);
         let answer = client.range(self.request(range, REQUEST_TIMEOUT));
-        let answer = self
-            .await_response("a read request", REQUEST_TIMEOUT, answer)
-            .await?;
-        let found = answer
-            .map_err(|status| self.map_status(status))?
-            .into_inner();
+        let found = self.call("a read request", REQUEST_TIMEOUT, answer).await?;
         let decoded = found
             .kvs
             .first()
@@ -73,12 +68,9 @@ impl MemberClient {
         };
         let mut client = KvClient::new(self.channel.clone());
         let answer = client.txn(self.request(txn, REQUEST_TIMEOUT));
-        let answer = self
-            .await_response("a write request", REQUEST_TIMEOUT, answer)
+        let response = self
+            .call("a write request", REQUEST_TIMEOUT, answer)
             .await?;
-        Ok(answer
-            .map_err(|status| self.map_status(status))?
-            .into_inner()
-            .succeeded)
+        Ok(response.succeeded)
     }
 }

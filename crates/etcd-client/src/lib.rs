@@ -15,7 +15,6 @@ mod membership;
 mod metrics;
 mod peer_api;
 mod recent_writes;
-mod socket;
 pub mod tls;
 mod url;
 pub mod v2_api;
@@ -186,10 +185,8 @@ impl MemberClient {
         let request = self.request(api::StatusRequest {}, DIAL_TIMEOUT);
         let mut client = MaintenanceClient::new(self.channel.clone());
         let response = self
-            .await_response("the status request", DIAL_TIMEOUT, client.status(request))
-            .await?
-            .map_err(|status| self.map_status(status))?
-            .into_inner();
+            .call("the status request", DIAL_TIMEOUT, client.status(request))
+            .await?;
         let header = response.header.unwrap_or_default();
         Ok(MemberStatus {
             member_id: header.member_id,
@@ -211,27 +208,21 @@ impl MemberClient {
 
     /// Returns this member's view of the member list, which may be stale.
     pub async fn members(&self) -> Result<Vec<MemberListEntry>, MemberError> {
-        let request = self.request(
-            api::MemberListRequest {
-                linearizable: false,
-            },
-            DIAL_TIMEOUT,
-        );
+        self.list_members(false, DIAL_TIMEOUT).await
+    }
+
+    async fn list_members(
+        &self,
+        linearizable: bool,
+        timeout: Duration,
+    ) -> Result<Vec<MemberListEntry>, MemberError> {
+        let request = self.request(api::MemberListRequest { linearizable }, timeout);
         let mut client = ClusterClient::new(self.channel.clone());
-        let response = self
-            .await_response(
-                "the member list request",
-                DIAL_TIMEOUT,
-                client.member_list(request),
-            )
-            .await?
-            .map_err(|status| self.map_status(status))?
-            .into_inner();
-        Ok(response
-            .members
-            .into_iter()
-            .map(member_from_proto)
-            .collect())
+        let answer = client.member_list(request);
+        let list = self
+            .call("the member list request", timeout, answer)
+            .await?;
+        Ok(list.members.into_iter().map(member_from_proto).collect())
     }
 
     /// Reads the current revision linearizably. Returns `None` if no quorum responds within 2 s.
@@ -296,8 +287,7 @@ impl MemberClient {
     pub async fn snapshot(&self) -> Result<SnapshotStream, MemberError> {
         // Set no deadline, because the duration depends on the network. STALL_TIMEOUT catches a
         // stalled stream.
-        let mut request = Request::new(api::SnapshotRequest {});
-        self.authorize(&mut request);
+        let request = self.without_deadline(api::SnapshotRequest {});
         let mut client = MaintenanceClient::new(self.channel.clone());
         let response = tokio::time::timeout(STALL_TIMEOUT, client.snapshot(request))
             .await
@@ -329,17 +319,32 @@ impl MemberClient {
         }
     }
 
+    /// Like [`Self::await_response`], but treats every error status as a failure.
+    async fn call<T>(
+        &self,
+        what: &'static str,
+        within: Duration,
+        request: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
+    ) -> Result<T, MemberError> {
+        let answer = self.await_response(what, within, request).await?;
+        let response = answer.map_err(|status| self.map_status(status))?;
+        Ok(response.into_inner())
+    }
+
     fn request<T>(&self, message: T, timeout: Duration) -> Request<T> {
-        let mut request = Request::new(message);
+        let mut request = self.without_deadline(message);
         request.set_timeout(timeout);
-        self.authorize(&mut request);
         request
     }
 
-    fn authorize<T>(&self, request: &mut Request<T>) {
+    /// Builds a request without a gRPC deadline. etcd's alert rules count an exceeded deadline as a
+    /// failure, but not a range request that the client cancels.
+    fn without_deadline<T>(&self, message: T) -> Request<T> {
+        let mut request = Request::new(message);
         if let Some(token) = &self.token {
             request.metadata_mut().insert("token", token.clone());
         }
+        request
     }
 
     /// Returns `None` if authentication is disabled. Like etcd's own client (`getToken` in

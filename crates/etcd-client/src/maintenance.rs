@@ -31,10 +31,10 @@ impl MemberClient {
         };
         let request = self.request(request, CHANGE_TIMEOUT);
         let mut client = MaintenanceClient::new(self.channel.clone());
-        let answer =
-            self.await_response("the alarm request", CHANGE_TIMEOUT, client.alarm(request));
-        let answer = answer.await?.map_err(|status| self.map_status(status))?;
-        Ok(answer.into_inner().alarms)
+        let answer = self
+            .call("the alarm request", CHANGE_TIMEOUT, client.alarm(request))
+            .await?;
+        Ok(answer.alarms)
     }
 
     /// Lists the cluster's alarms. Requires a quorum.
@@ -86,12 +86,12 @@ impl MemberClient {
     pub async fn defragment(&self) -> Result<(), MemberError> {
         let request = self.request(api::DefragmentRequest {}, MAINTENANCE_TIMEOUT);
         let mut client = MaintenanceClient::new(self.channel.clone());
-        let answer = self.await_response(
+        self.call(
             "the defragmentation request",
             MAINTENANCE_TIMEOUT,
             client.defragment(request),
-        );
-        answer.await?.map_err(|status| self.map_status(status))?;
+        )
+        .await?;
         Ok(())
     }
 

@@ -2,7 +2,7 @@
 
 use super::api;
 use super::api::cluster_client::ClusterClient;
-use super::{MemberClient, MemberError, MemberListEntry, member_from_proto};
+use super::{MemberClient, MemberError, MemberListEntry};
 use std::time::Duration;
 use tonic::Code;
 
@@ -12,25 +12,7 @@ pub(super) const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 impl MemberClient {
     /// Reads the member list linearizably.
     pub async fn linearizable_members(&self) -> Result<Vec<MemberListEntry>, MemberError> {
-        let request = self.request(
-            api::MemberListRequest { linearizable: true },
-            CHANGE_TIMEOUT,
-        );
-        let mut client = ClusterClient::new(self.channel.clone());
-        let answer = self.await_response(
-            "the member list request",
-            CHANGE_TIMEOUT,
-            client.member_list(request),
-        );
-        let response = answer
-            .await?
-            .map_err(|status| self.map_status(status))?
-            .into_inner();
-        Ok(response
-            .members
-            .into_iter()
-            .map(member_from_proto)
-            .collect())
+        self.list_members(true, CHANGE_TIMEOUT).await
     }
 
     /// Adds a learner and returns its ID.
@@ -41,27 +23,25 @@ impl MemberClient {
         };
         let request = self.request(request, CHANGE_TIMEOUT);
         let mut client = ClusterClient::new(self.channel.clone());
-        let answer = self.await_response(
-            "the request to add a member",
-            CHANGE_TIMEOUT,
-            client.member_add(request),
-        );
-        let response = answer
-            .await?
-            .map_err(|status| self.map_status(status))?
-            .into_inner();
+        let response = self
+            .call(
+                "the request to add a member",
+                CHANGE_TIMEOUT,
+                client.member_add(request),
+            )
+            .await?;
         Ok(response.member.unwrap_or_default().id)
     }
 
     pub async fn remove_member(&self, id: u64) -> Result<(), MemberError> {
         let request = self.request(api::MemberRemoveRequest { id }, CHANGE_TIMEOUT);
         let mut client = ClusterClient::new(self.channel.clone());
-        let answer = self.await_response(
+        self.call(
             "the request to remove a member",
             CHANGE_TIMEOUT,
             client.member_remove(request),
-        );
-        answer.await?.map_err(|status| self.map_status(status))?;
+        )
+        .await?;
         Ok(())
     }
 

@@ -15,10 +15,7 @@ pub async fn fetch_peer_client_urls(peer_url: &str) -> Vec<String> {
     }
     let connection = ConnectionConfig {
         endpoint: peer_url.into(),
-        ca_file: None,
-        cert_file: None,
-        key_file: None,
-        user: None,
+        ..ConnectionConfig::default()
     };
     let answer = get(&connection, "/members").await.unwrap_or_default();
     let members: Vec<StoredMember> = serde_json::from_slice(&answer).unwrap_or_default();

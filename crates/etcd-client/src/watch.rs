@@ -16,8 +16,8 @@ use super::{MemberClient, MemberError, QUORUM_TIMEOUT, api, status_to_error};
 use change_log::{InvalidEvent, MAX_RECORD_BYTES, WatchResponse, WatchedChange};
 use jiff::Timestamp;
 use tokio::sync::mpsc;
+use tonic::Code;
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
-use tonic::{Code, Request};
 
 /// Fits any value that the API server stores, or about 80,000 deletions.
 const MAX_RESPONSE_BYTES: usize = 4 << 20;
@@ -120,16 +120,15 @@ impl MemberClient {
         let request_union = Some(RequestUnion::CreateRequest(create));
         // The channel is new, so it has capacity.
         let _ = sender.try_send(api::WatchRequest { request_union });
-        let mut request = Request::new(ReceiverStream::new(requests));
-        self.authorize(&mut request);
+        let request = self.without_deadline(ReceiverStream::new(requests));
         let mut client =
             WatchClient::new(self.channel.clone()).max_decoding_message_size(MAX_RESPONSE_BYTES);
-        let response =
-            self.await_response("the watch request", DIAL_TIMEOUT, client.watch(request));
-        let response = response.await?.map_err(|status| self.map_status(status))?;
+        let response = self
+            .call("the watch request", DIAL_TIMEOUT, client.watch(request))
+            .await?;
         Ok(WatchStream {
             endpoint: self.endpoint.clone(),
-            stream: response.into_inner(),
+            stream: response,
             _requests: sender,
         })
     }
@@ -179,16 +178,9 @@ impl MemberClient {
         let request = self.without_deadline(api::LeaseTimeToLiveRequest { id });
         let mut client = LeaseClient::new(self.channel.clone());
         let response = client.lease_time_to_live(request);
-        let response = self.await_response("a lease request", QUORUM_TIMEOUT, response);
-        let response = response.await?.map_err(|status| self.map_status(status))?;
-        Ok(Some(response.into_inner().granted_ttl).filter(|ttl_s| *ttl_s > 0))
-    }
-
-    /// Builds a request without a gRPC deadline. etcd's alert rules count an exceeded deadline as a
-    /// failure, but not a range request that the client cancels.
-    fn without_deadline<T>(&self, message: T) -> Request<T> {
-        let mut request = Request::new(message);
-        self.authorize(&mut request);
-        request
+        let response = self
+            .call("a lease request", QUORUM_TIMEOUT, response)
+            .await?;
+        Ok(Some(response.granted_ttl).filter(|ttl_s| *ttl_s > 0))
     }
 }

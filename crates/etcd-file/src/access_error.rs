@@ -7,20 +7,13 @@ use std::ops::ControlFlow;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum FileAccessError {
-    /// The file could not be read.
     #[error("cannot read at offset {offset_bytes}: {source}")]
     Read {
-        /// Offset in the file where the read started, in bytes.
         offset_bytes: u64,
-        /// The underlying I/O error.
         source: io::Error,
     },
-    /// The temporary file could not be written or read back.
     #[error("cannot use the temporary file: {source}")]
-    Scratch {
-        /// The underlying I/O error.
-        source: io::Error,
-    },
+    Scratch { source: io::Error },
     /// The [`Progress`] callback canceled the operation.
     #[error("cancelled")]
     Cancelled,

@@ -20,8 +20,7 @@ pub enum FileOrigin {
 const NON_TREE_PAGES: u64 = 3;
 const MAX_TXID: u64 = 1 << 62;
 
-/// The result of a check.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct CheckReport {
     /// The newest valid meta. `None` if there is none or the file is truncated.
     pub meta: Option<Meta>,
@@ -29,7 +28,6 @@ pub struct CheckReport {
     pub logical_bytes: Option<u64>,
     /// Number of pages that the trees use, including overflow pages.
     pub tree_pages: u64,
-    /// Structural problems.
     pub structure: Findings,
     /// Content problems. Unreliable if the structure has errors.
     pub content: Findings,
@@ -61,15 +59,7 @@ pub fn check_and_capture(
     scratch: &dyn ScratchSource,
     progress: Progress<'_>,
 ) -> Result<CheckReport, FileAccessError> {
-    let mut checked = CheckReport {
-        meta: None,
-        logical_bytes: None,
-        tree_pages: 0,
-        structure: Findings::default(),
-        content: Findings::default(),
-        missing: Findings::default(),
-        summary: None,
-    };
+    let mut checked = CheckReport::default();
     let file = ReadAhead::new(file).map_err(FileAccessError::read(0))?;
     let bolt = match BoltFile::open(&file) {
         Ok(bolt) => bolt,

@@ -2,7 +2,6 @@
 
 use std::fmt;
 
-/// The severity of a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
     /// Unusual, but etcd reads the file without losing data, so it is accepted.
@@ -16,9 +15,7 @@ pub enum Severity {
 pub struct Finding {
     /// Whether the file is corrupt or merely unusual.
     pub severity: Severity,
-    /// The affected page, if any.
     pub page: Option<u64>,
-    /// The file offset, if any.
     pub offset_bytes: Option<u64>,
     /// The affected bucket, if any, truncated and escaped.
     pub bucket: Option<String>,
@@ -38,14 +35,12 @@ impl Finding {
         }
     }
 
-    /// Downgrades the finding to a warning.
     #[must_use]
     pub fn as_warning(mut self) -> Self {
         self.severity = Severity::Warning;
         self
     }
 
-    /// Sets the page and file offset.
     #[must_use]
     pub fn on_page(mut self, page: u64, offset_bytes: u64) -> Self {
         self.page = Some(page);
@@ -53,7 +48,6 @@ impl Finding {
         self
     }
 
-    /// Sets the file offset.
     #[must_use]
     pub fn at_offset(mut self, offset_bytes: u64) -> Self {
         self.offset_bytes = Some(offset_bytes);

@@ -9,13 +9,12 @@
 //! - [`check`], [`finding`]: all checks in a single pass, and their results.
 //! - [`membership`], [`raft`]: members, the WAL and raft snapshots.
 //! - [`new_cluster`]: preparing a database to seed a new cluster.
-//! - [`later_state`]: rolling a database forward or back.
+//! - [`roll_forward`]: rolling a database forward or back.
 //! - [`keyspace`]: listing and comparing live keys, and replaying the WAL onto them.
 //! - [`snapshot_file`]: the SHA-256 trailer that `etcdctl snapshot save` writes.
 //! - [`sorter`]: external sorting.
 //! - [`wire`]: protobuf encoding.
 
-// Other projects can use this crate to read these formats, so every public item is documented.
 mod access_error;
 pub mod bolt;
 pub mod check;

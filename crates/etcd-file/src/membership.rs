@@ -60,12 +60,10 @@ impl MemberIdentity {
 /// A member as stored in the `members` bucket.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub struct StoredMember {
-    /// The member ID.
     pub id: u64,
     /// The name, which is empty until the member has started.
     #[serde(default)]
     pub name: String,
-    /// The peer URLs.
     #[serde(default, rename = "peerURLs")]
     pub peer_urls: Vec<String>,
     /// The client URLs, which are empty until the member has started.

@@ -4,7 +4,7 @@
 use crate::bolt::{BoltRewrite, BucketEntries, RewriteError};
 use crate::membership::{MemberIdentity, StoredMember};
 use crate::mvcc::buckets::{KEY_BUCKET, META_BUCKET};
-use crate::mvcc::startup_checks::NO_SPACE;
+use crate::mvcc::startup_checks::{NO_SPACE, parse_alarm};
 use crate::mvcc::{RecordKey, Revision, RevisionError};
 use serde::Deserialize;
 
@@ -43,12 +43,10 @@ pub struct DatabaseInfo {
     pub downgrade: Option<String>,
 }
 
-/// The members of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Membership {
     /// The current members, sorted by ID.
     pub members: Vec<StoredMember>,
-    /// The IDs of removed members.
     pub removed: Vec<u64>,
 }
 
@@ -77,22 +75,16 @@ struct Downgrade {
     enabled: bool,
 }
 
-/// An error reading a database's metadata.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum DatabaseInfoError {
-    /// The database can't be read.
     #[error(transparent)]
     Read(#[from] RewriteError),
-    /// A key or value is not a valid revision.
     #[error("{place}: {problem}")]
     NotARevision {
-        /// The location of the invalid revision.
         place: &'static str,
-        /// The parse error.
         problem: RevisionError,
     },
-    /// An alarm that can't be read.
     #[error("the alarm bucket contains an entry that etcd cannot decode")]
     Alarm,
 }
@@ -125,8 +117,7 @@ pub fn read_database_info(
     }
     let (mut corrupt, mut has_no_space) = (Vec::new(), false);
     for key in rewrite.read(ALARM)?.keys() {
-        let (member, alarm) =
-            crate::mvcc::startup_checks::parse_alarm(key).map_err(|_| DatabaseInfoError::Alarm)?;
+        let (member, alarm) = parse_alarm(key).map_err(|_| DatabaseInfoError::Alarm)?;
         if alarm == CORRUPT {
             corrupt.push(member);
         }
@@ -180,17 +171,12 @@ pub fn apply_cluster_changes(
     }
     let mut alarms = rewrite.read(ALARM)?;
     let before = alarms.len();
-    alarms.retain(|key, _| {
-        !matches!(
-            crate::mvcc::startup_checks::parse_alarm(key),
-            Ok((_, NO_SPACE))
-        )
-    });
+    alarms.retain(|key, _| !matches!(parse_alarm(key), Ok((_, NO_SPACE))));
     if alarms.len() < before {
         rewrite.replace(ALARM, alarms)?;
     }
     if let Some(main) = changes.revision {
-        let key = Revision { main, sub: 0 }.to_key();
+        let key = Revision::first_of(main).to_key();
         rewrite.append(KEY_BUCKET, &key, b"")?;
         meta.insert(SCHEDULED_COMPACTION.into(), key);
     }
@@ -211,9 +197,7 @@ pub fn prepare_replay(
 /// Returns whether a member has an active alarm.
 pub fn has_alarm(rewrite: &BoltRewrite<'_, '_>, member_id: u64) -> Result<bool, RewriteError> {
     let alarms = rewrite.read(ALARM)?;
-    let mut alarms = alarms
-        .keys()
-        .map(|key| crate::mvcc::startup_checks::parse_alarm(key));
+    let mut alarms = alarms.keys().map(|key| parse_alarm(key));
     Ok(alarms.any(|alarm| alarm.is_ok_and(|(member, _)| member == member_id)))
 }
 

@@ -14,7 +14,6 @@ pub trait ReadAt {
     /// remain.
     fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()>;
 
-    /// Returns the total size.
     fn size_bytes(&self) -> io::Result<u64>;
 }
 
@@ -23,13 +22,8 @@ impl ReadAt for [u8] {
         let wanted = usize::try_from(offset)
             .ok()
             .and_then(|start| self.get(start..start.checked_add(buf.len())?));
-        match wanted {
-            Some(bytes) => {
-                buf.copy_from_slice(bytes);
-                Ok(())
-            }
-            None => Err(io::ErrorKind::UnexpectedEof.into()),
-        }
+        buf.copy_from_slice(wanted.ok_or(io::ErrorKind::UnexpectedEof)?);
+        Ok(())
     }
 
     fn size_bytes(&self) -> io::Result<u64> {

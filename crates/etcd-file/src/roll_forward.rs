@@ -30,10 +30,7 @@ pub fn roll_back_to<'b, 'f>(
         Ok::<_, KeyspaceError>(())
     })?;
     leases.remove(&0);
-    let end = Revision {
-        main: revision.saturating_add(1),
-        sub: 0,
-    };
+    let end = Revision::first_of(revision.saturating_add(1));
     let records = rewrite.truncate_and_append(KEY_BUCKET, &end.to_key())?;
     Ok(RollForward { records, last }.finish(revision, &leases)?)
 }
@@ -72,10 +69,7 @@ impl<'r, 'b, 'f> RollForward<'r, 'b, 'f> {
         revision: i64,
         leases: &BTreeMap<i64, i64>,
     ) -> Result<(), RewriteError> {
-        let end = Revision {
-            main: revision,
-            sub: 0,
-        };
+        let end = Revision::first_of(revision);
         if self.last < revision {
             // Write the same marker as a revision bump.
             self.records.push(&end.to_key(), b"")?;

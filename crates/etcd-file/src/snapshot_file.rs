@@ -8,7 +8,6 @@ use crate::access_error::report_progress;
 use crate::{FileAccessError, Progress, ReadAt};
 use ring::digest::{Context, SHA256};
 
-/// Length of the trailer, in bytes.
 pub const TRAILER_BYTES: u64 = 32;
 
 /// Every page size is a multiple of this.
@@ -48,9 +47,7 @@ impl Trailer {
 /// A snapshot's stored and computed digests, which match if it is intact.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TrailerDigests {
-    /// The digest in the trailer.
     pub stored: [u8; 32],
-    /// The digest of the data.
     pub computed: [u8; 32],
 }
 

@@ -31,12 +31,10 @@ pub fn json_line(value: &impl Serialize) -> serde_json::Result<String> {
 fn escape_json_controls(json: &str) -> String {
     let mut plain = String::with_capacity(json.len());
     for char in json.chars() {
-        match char {
-            '\u{7f}'..='\u{9f}' => plain += &format!("\\u{:04x}", u32::from(char)),
-            char if is_bidi_or_line_separator(char) => {
-                plain += &format!("\\u{:04x}", u32::from(char))
-            }
-            char => plain.push(char),
+        if matches!(char, '\u{7f}'..='\u{9f}') || is_bidi_or_line_separator(char) {
+            plain += &format!("\\u{:04x}", u32::from(char));
+        } else {
+            plain.push(char);
         }
     }
     plain

@@ -137,11 +137,13 @@ impl<'f> KeyIndex<'f> {
     pub fn write_all(&self, out: &mut dyn Write) -> Result<(), KeyIndexError> {
         let header = out.write_all(&self.header.to_bytes());
         header.map_err(KeyIndexError::Write)?;
-        let mut write = |entry: Entry| match entry.place.is_deletion {
-            true => Ok(()),
-            false => out
-                .write_all(&entry.to_bytes())
-                .map_err(KeyIndexError::Write),
+        let mut write = |entry: Entry| {
+            if entry.place.is_deletion {
+                Ok(())
+            } else {
+                out.write_all(&entry.to_bytes())
+                    .map_err(KeyIndexError::Write)
+            }
         };
         let mut recent = self.recent_entries().into_iter().peekable();
         self.base.for_each(&mut |old| {

@@ -1,7 +1,6 @@
 //! Parses bucket headers, the leaf values that point to a nested tree.
 
 use super::BoltFile;
-use super::ByteOrder;
 use super::page::{Element, ElementValue, Page, PageError};
 
 pub(crate) const BUCKET_HEADER_BYTES: u64 = 16;
@@ -32,7 +31,7 @@ impl BucketRoot {
             )));
         }
         let header = value.chunk(0, BUCKET_HEADER_BYTES)?;
-        let order: ByteOrder = bolt.meta.byte_order;
+        let order = bolt.meta.byte_order;
         match order.u64_at(header, 0).unwrap_or_default() {
             0 => Ok(BucketRoot::Inline {
                 start: element.value_at() + BUCKET_HEADER_BYTES,
@@ -43,6 +42,14 @@ impl BucketRoot {
                 element.value_bytes
             ))),
             root => Ok(BucketRoot::Page(root)),
+        }
+    }
+
+    /// Returns the root page, or `host` for an inline bucket.
+    pub(crate) fn page_id(self, host: u64) -> u64 {
+        match self {
+            BucketRoot::Page(id) => id,
+            BucketRoot::Inline { .. } => host,
         }
     }
 

@@ -3,9 +3,7 @@
 /// The byte order of a file: little-endian from x86-64, arm64 and ppc64le, big-endian from s390x.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ByteOrder {
-    /// Little-endian.
     Little,
-    /// Big-endian.
     Big,
 }
 

@@ -34,7 +34,6 @@ pub trait BucketVisitor {
 pub struct BucketEntry<'a> {
     /// The raw key. Never empty, and at most twice [`MAX_KEY_BYTES`].
     pub key: &'a [u8],
-    /// Whether it is a nested bucket.
     pub is_bucket: bool,
     /// The value. Empty for a nested bucket, as in bbolt's own cursor.
     pub value: ElementValue<'a>,
@@ -49,7 +48,6 @@ pub struct BucketEntry<'a> {
 pub struct StructureReport {
     /// Number of pages that the trees use, including overflow pages.
     pub tree_pages: u64,
-    /// Number of top-level buckets.
     pub buckets: u64,
 }
 
@@ -166,12 +164,25 @@ impl<'f> StructureWalker<'_, 'f> {
     /// Records corruption as a finding, and propagates I/O failures.
     fn report_error(&mut self, page: u64, error: PageError) -> Result<(), FileAccessError> {
         match error {
-            PageError::Failed(failure) => Err(failure),
-            PageError::Damaged(problem) => {
-                let finding = Finding::error(problem).on_page(page, self.bolt.page_offset(page));
-                self.push(finding);
-                Ok(())
-            }
+            PageError::Failed(failure) => return Err(failure),
+            PageError::Damaged(problem) => self.report_damage(page, problem),
+        }
+        Ok(())
+    }
+
+    fn report_damage(&mut self, page: u64, problem: impl std::fmt::Display) {
+        self.push(Finding::error(problem).on_page(page, self.bolt.page_offset(page)));
+    }
+
+    /// Returns `None` after recording corruption as a finding.
+    fn reported<T>(
+        &mut self,
+        page: u64,
+        result: Result<T, PageError>,
+    ) -> Result<Option<T>, FileAccessError> {
+        match result {
+            Ok(value) => Ok(Some(value)),
+            Err(error) => self.report_error(page, error).map(|()| None),
         }
     }
 
@@ -215,15 +226,9 @@ impl<'f> StructureWalker<'_, 'f> {
         host: u64,
         starts_bucket: bool,
     ) -> Result<bool, FileAccessError> {
-        let id = match root {
-            BucketRoot::Page(id) => id,
-            BucketRoot::Inline { .. } => host,
-        };
+        let id = root.page_id(host);
         if self.stack.len() >= MAX_DEPTH {
-            self.report_error(
-                id,
-                PageError::Damaged(format!("tree is more than {MAX_DEPTH} levels deep")),
-            )?;
+            self.report_damage(id, format!("tree is more than {MAX_DEPTH} levels deep"));
             return Ok(false);
         }
         if let BucketRoot::Page(_) = root
@@ -238,7 +243,7 @@ impl<'f> StructureWalker<'_, 'f> {
             return Ok(false);
         }
         if let BucketRoot::Page(_) = root {
-            self.mark(id, page.overflow)?;
+            self.mark(id, page.overflow);
         }
         self.stack.push(Level {
             next: 0,
@@ -252,46 +257,35 @@ impl<'f> StructureWalker<'_, 'f> {
     }
 
     fn may_visit(&mut self, id: u64) -> Result<bool, FileAccessError> {
-        let high_water_mark = self.bolt.meta.high_water_mark;
-        if !(2..high_water_mark).contains(&id) {
-            self.report_error(
-                id,
-                PageError::Damaged(format!(
-                    "page reference is out of range: must be at least 2 and below the \
-                     high-water mark {high_water_mark}"
-                )),
-            )?;
+        if let Err(error) = self.bolt.check_reference(id, self.stack.len()) {
+            self.report_error(id, error)?;
             return Ok(false);
         }
         if self.visited.contains(id) {
-            self.report_error(
-                id,
-                PageError::Damaged("page is referenced more than once".into()),
-            )?;
+            self.report_damage(id, "page is referenced more than once");
             return Ok(false);
         }
         Ok(true)
     }
 
     /// Marks a page and its overflow pages as used.
-    fn mark(&mut self, id: u64, overflow: u32) -> Result<(), FileAccessError> {
+    fn mark(&mut self, id: u64, overflow: u32) {
         for used in id..=id + u64::from(overflow) {
             self.report.tree_pages += 1;
             if !self.visited.insert(used) {
                 let problem =
                     format!("overflow page belonging to page {id} is also used elsewhere");
-                self.report_error(used, PageError::Damaged(problem))?;
+                self.report_damage(used, problem);
             }
             if self
                 .freelist
                 .as_ref()
                 .is_some_and(|list| list.free.contains(used))
             {
-                let problem = "page is in use but is also listed as free".into();
-                self.report_error(used, PageError::Damaged(problem))?;
+                let problem = "page is in use but is also listed as free";
+                self.report_damage(used, problem);
             }
         }
-        Ok(())
     }
 
     fn check_depth(&mut self, id: u64) {
@@ -343,26 +337,18 @@ impl<'f> StructureWalker<'_, 'f> {
     fn step_branch(&mut self, mut level: Level) -> Result<(), FileAccessError> {
         let (id, index) = (level.page.id, level.next);
         level.next += 1;
-        let child = match level.page.element(self.bolt, index) {
-            Ok(element) => match level.page.key_and_value(self.bolt, &element) {
-                Ok((key, _)) => {
-                    self.check_order(id, element.key_at, index, key);
-                    if let Some(bucket) = self.buckets.last_mut() {
-                        bucket.may_equal = true;
-                    }
-                    self.check_packed(&mut level, &element);
-                    Some(element.child)
-                }
-                Err(error) => {
-                    self.report_error(id, error)?;
-                    None
-                }
-            },
-            Err(error) => {
-                self.report_error(id, error)?;
-                None
+        let mut child = None;
+        if let Some(element) = self.reported(id, level.page.element(self.bolt, index))?
+            && let Some((key, _)) =
+                self.reported(id, level.page.key_and_value(self.bolt, &element))?
+        {
+            self.check_order(id, element.key_at, index, key);
+            if let Some(bucket) = self.buckets.last_mut() {
+                bucket.may_equal = true;
             }
-        };
+            self.check_packed(&mut level, &element);
+            child = Some(element.child);
+        }
         self.stack.push(level);
         if let Some(child) = child {
             self.enter_page(BucketRoot::Page(child), id, false)?;
@@ -378,38 +364,29 @@ impl<'f> StructureWalker<'_, 'f> {
     ) -> Result<Option<(Vec<u8>, BucketRoot)>, FileAccessError> {
         let (id, index) = (level.page.id, level.next);
         level.next += 1;
-        let element = match level.page.element(self.bolt, index) {
-            Ok(element) => element,
-            Err(error) => {
-                self.report_error(id, error)?;
-                return Ok(None);
-            }
+        let Some(element) = self.reported(id, level.page.element(self.bolt, index))? else {
+            return Ok(None);
         };
         if !self.check_packed(level, &element) {
             return Ok(None);
         }
         if element.is_bucket && level.page.inline {
             let problem = format!("element {index}: bucket is nested inside an inline bucket");
-            self.report_error(id, PageError::Damaged(problem))?;
+            self.report_damage(id, problem);
             return Ok(None);
         }
-        let (key, mut value) = match level.page.key_and_value(self.bolt, &element) {
-            Ok(both) => both,
-            Err(error) => {
-                self.report_error(id, error)?;
-                return Ok(None);
-            }
+        let read = level.page.key_and_value(self.bolt, &element);
+        let Some((key, mut value)) = self.reported(id, read)? else {
+            return Ok(None);
         };
         self.check_order(id, element.key_at, index, key);
         let bucket_depth = self.buckets.len();
         let root = if element.is_bucket {
-            match BucketRoot::parse(self.bolt, &element, &mut value) {
-                Ok(root) => Some((key.to_vec(), root)),
-                Err(error) => {
-                    self.report_error(id, error)?;
-                    return Ok(None);
-                }
-            }
+            let root = BucketRoot::parse(self.bolt, &element, &mut value);
+            let Some(root) = self.reported(id, root)? else {
+                return Ok(None);
+            };
+            Some((key.to_vec(), root))
         } else {
             None
         };

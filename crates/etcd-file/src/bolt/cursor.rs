@@ -2,15 +2,13 @@
 
 use super::bucket::BucketRoot;
 use super::page::{Element, Page, PageError, PageKind};
-use super::{BoltFile, ElementValue, MAX_DEPTH};
+use super::{BoltFile, ElementValue};
 use crate::FileAccessError;
 use crate::finding::Finding;
 
-/// An error that stops a cursor.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CursorError {
-    /// The file could not be read.
     #[error(transparent)]
     Failed(#[from] FileAccessError),
     /// The tree is corrupt. [`super::check`] reports all such problems.
@@ -49,11 +47,9 @@ struct Level {
 
 /// An element of a bucket.
 pub struct CursorItem<'p> {
-    /// The key as raw bytes.
     pub key: &'p [u8],
     /// The value. For a nested bucket, its header, and its page if it is an inline bucket.
     pub value: ElementValue<'p>,
-    /// Whether the element is a nested bucket.
     pub is_bucket: bool,
     element: Element,
     page: u64,
@@ -173,35 +169,19 @@ impl<'b, 'f: 'b> Cursor<'b, 'f> {
     }
 
     fn load(&mut self, root: BucketRoot) -> Result<Page, CursorError> {
-        let id = match root {
-            BucketRoot::Page(id) => id,
-            BucketRoot::Inline { .. } => self.host,
-        };
+        let id = root.page_id(self.host);
         let offset_bytes = self.bolt.page_offset(id);
-        let damaged = |problem: String| {
-            CursorError::from_page_error(id, offset_bytes, PageError::Damaged(problem))
-        };
-        if self.stack.len() >= MAX_DEPTH {
-            return Err(damaged(format!(
-                "tree is more than {MAX_DEPTH} levels deep"
-            )));
-        }
-        if !(2..self.bolt.meta.high_water_mark).contains(&id) {
-            return Err(damaged(format!(
-                "page reference is out of range: must be at least 2 and below the \
-                 high-water mark {}",
-                self.bolt.meta.high_water_mark
-            )));
-        }
+        let on_page = |error| CursorError::from_page_error(id, offset_bytes, error);
+        let depth = self.stack.len();
+        self.bolt.check_reference(id, depth).map_err(on_page)?;
         let Some(pages_left) = self.pages_left.checked_sub(1) else {
-            return Err(damaged(
-                "tree references more pages than the file contains".into(),
-            ));
+            let problem = "tree references more pages than the file contains";
+            return Err(on_page(PageError::Damaged(problem.into())));
         };
         self.pages_left = pages_left;
         let mut page = self.spare.pop().unwrap_or_default();
         root.load(self.bolt, &mut page, self.host)
-            .map_err(|error| CursorError::from_page_error(id, offset_bytes, error))?;
+            .map_err(on_page)?;
         Ok(page)
     }
 

@@ -5,7 +5,6 @@ use super::bucket::BucketRoot;
 use super::leaves::LeafIndex;
 use super::page::{Page, PageError, PageHeader, PageKind};
 use super::{BoltFile, CursorError, MAX_DEPTH};
-use crate::FileAccessError;
 use std::ops::Range;
 
 const HEADER_BYTES: usize = 16;
@@ -50,9 +49,7 @@ fn find_unused(
     if let Some(id) = bolt.meta.freelist {
         let start = bolt.page_offset(id);
         let mut header = [0; HEADER_BYTES];
-        bolt.file
-            .read_exact_at(&mut header, start)
-            .map_err(FileAccessError::read(start))?;
+        bolt.read_at(&mut header, start)?;
         let header = PageHeader::parse(bolt.meta.byte_order, &header);
         let pages = header.map_or(0, |header| u64::from(header.overflow)) + 1;
         used.mark(start, start.saturating_add(pages * page_size).min(end));
@@ -99,10 +96,7 @@ impl UsedBlocks<'_, '_> {
                 continue;
             };
             let host = hosts.last().copied().unwrap_or_default();
-            let id = match child {
-                BucketRoot::Page(id) => id,
-                BucketRoot::Inline { .. } => host,
-            };
+            let id = child.page_id(host);
             let on_page = |error| CursorError::from_page_error(id, bolt.page_offset(id), error);
             let damaged = |problem: &str| on_page(PageError::Damaged(problem.into()));
             if waiting.len() > MAX_DEPTH {

@@ -3,7 +3,6 @@
 use super::BoltFile;
 use super::bitmap::Bitmap;
 use super::page::{FLAG_FREELIST, PageError, PageHeader, flags_name};
-use crate::FileAccessError;
 use crate::finding::{Finding, Findings};
 
 /// The header count that means that the real count is too large and precedes the IDs instead.
@@ -28,7 +27,7 @@ pub(crate) fn read(
     let page_size = u64::from(meta.page_size);
     let start = bolt.page_offset(page);
     let mut bytes = [0; HEADER_BYTES as usize + ID_BYTES as usize];
-    read_at(bolt, &mut bytes, start)?;
+    bolt.read_at(&mut bytes, start)?;
     let truncated = || PageError::Damaged("page header is truncated".into());
     let header = PageHeader::parse(meta.byte_order, &bytes).ok_or_else(truncated)?;
     if header.id != page || header.flags != FLAG_FREELIST {
@@ -70,7 +69,7 @@ pub(crate) fn read(
         let bytes = chunk
             .get_mut(..(ids * ID_BYTES) as usize)
             .unwrap_or_default();
-        read_at(bolt, bytes, ids_at + done * ID_BYTES)?;
+        bolt.read_at(bytes, ids_at + done * ID_BYTES)?;
         for raw in bytes.chunks_exact(ID_BYTES as usize) {
             let id = meta.byte_order.u64_at(raw, 0).ok_or_else(truncated)?;
             let mut report = |problem: String| {
@@ -98,11 +97,4 @@ pub(crate) fn read(
         first_page: page,
         pages,
     })
-}
-
-fn read_at(bolt: &BoltFile<'_>, buf: &mut [u8], offset_bytes: u64) -> Result<(), PageError> {
-    Ok(bolt
-        .file
-        .read_exact_at(buf, offset_bytes)
-        .map_err(FileAccessError::read(offset_bytes))?)
 }

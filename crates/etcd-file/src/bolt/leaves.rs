@@ -23,8 +23,7 @@ impl LeafIndex {
         for first in (0..all).step_by(at_once as usize) {
             let start = bolt.page_offset(first);
             buffer.resize((at_once.min(all - first) * page_bytes) as usize, 0);
-            let read = bolt.file.read_exact_at(&mut buffer, start);
-            read.map_err(FileAccessError::read(start))?;
+            bolt.read_at(&mut buffer, start)?;
             for (id, page) in (first..).zip(buffer.chunks(page_bytes as usize)) {
                 let pages = plain_leaf_pages(bolt.meta.byte_order, id, page);
                 let pages = pages.filter(|pages| id + u64::from(*pages) <= all);

@@ -17,9 +17,7 @@ const MAX_PAGE_SIZE: u32 = 1 << 24;
 /// A meta with a valid magic number, version and checksum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Meta {
-    /// Byte order of the whole file.
     pub byte_order: ByteOrder,
-    /// Page size, in bytes.
     pub page_size: u32,
     /// The root page of the tree of buckets.
     pub root: u64,
@@ -35,11 +33,9 @@ pub struct Meta {
     pub(crate) header_flags: u16,
 }
 
-/// The reason why a meta page is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum MetaError {
-    /// The file ends before the meta does.
     #[error("meta page is truncated")]
     Cut,
     /// Not a bbolt file, or a meta that was overwritten.
@@ -48,37 +44,17 @@ pub enum MetaError {
         /// The magic in the file, read as little-endian.
         found: u32,
     },
-    /// An unsupported file format version.
     #[error("file format version is {found}, expected {VERSION}")]
-    Version {
-        /// The version in the file.
-        found: u32,
-    },
+    Version { found: u32 },
     /// A torn or corrupt meta.
     #[error("checksum is {found:016x}, expected {expected:016x}")]
-    Checksum {
-        /// The computed checksum.
-        expected: u64,
-        /// The checksum in the file.
-        found: u64,
-    },
-    /// The page size is not a power of two, or is too small or too large.
+    Checksum { expected: u64, found: u64 },
     #[error(
         "page size is {found}, expected a power of two from {MIN_PAGE_SIZE} to {MAX_PAGE_SIZE}"
     )]
-    PageSize {
-        /// The page size in the file.
-        found: u32,
-    },
-    /// The meta page's offset does not match its page size.
+    PageSize { found: u32 },
     #[error("page size is {found}, but the offset of the meta page implies {expected}")]
-    Place {
-        /// The page size implied by the offset.
-        expected: u64,
-        /// The page size in the meta.
-        found: u32,
-    },
-    /// This meta page and the other one were written by machines of different byte orders.
+    Place { expected: u64, found: u32 },
     #[error("the two meta pages have different byte orders")]
     MixedByteOrder,
 }
@@ -123,9 +99,7 @@ impl Meta {
             header_flags: byte_order.u16_at(page, 8).ok_or(MetaError::Cut)?,
         })
     }
-}
 
-impl Meta {
     /// Encodes the page header and the meta, including its checksum.
     pub(crate) fn to_bytes(self) -> Vec<u8> {
         let order = self.byte_order;
@@ -145,28 +119,6 @@ impl Meta {
         let checksum = fnv1a_64(page.get(PAGE_HEADER_BYTES..).unwrap_or_default());
         order.put_u64(&mut page, checksum);
         page
-    }
-}
-
-impl Meta {
-    /// Returns the two meta pages as a member streams them in a snapshot. The second has the same
-    /// content but the previous transaction ID (etcd-io/bbolt: `tx.go`, `WriteTo`).
-    #[must_use]
-    pub fn snapshot_pages(self) -> [Vec<u8>; 2] {
-        let first = Meta {
-            header_id: 0,
-            ..self
-        };
-        let second = Meta {
-            header_id: 1,
-            txid: self.txid.saturating_sub(1),
-            ..self
-        };
-        [first, second].map(|meta| {
-            let mut page = meta.to_bytes();
-            page.resize(self.page_size as usize, 0);
-            page
-        })
     }
 }
 

@@ -14,61 +14,46 @@ pub struct BoltFile<'a> {
     pub(crate) metas: [Result<Meta, MetaError>; 2],
 }
 
-/// An error opening a bbolt file.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BoltOpenError {
-    /// The file could not be read.
     #[error(transparent)]
     Failed(#[from] FileAccessError),
-    /// The file is empty.
     #[error("the file is empty")]
     Empty,
     /// Not a bbolt file, or both metas are corrupt.
     #[error("no valid meta page: page 0: {first}; page 1: {second}")]
     NoMeta {
-        /// The problem with page 0.
         first: MetaError,
         /// The problem with page 1. If its offset is unknown, the most specific problem at any
         /// candidate offset.
         second: MetaError,
     },
-    /// The file is truncated: pages are missing.
     #[error(
         "the file is truncated: found {size_bytes} bytes, expected at least \
          {expected_bytes} ({high_water_mark} pages of {page_size} bytes)"
     )]
     Cut {
-        /// Size of the file, in bytes.
         size_bytes: u64,
         /// Size that the meta page requires, in bytes: pages × page size.
         expected_bytes: u128,
-        /// Number of pages according to the meta page.
         high_water_mark: u64,
-        /// Page size, in bytes.
         page_size: u32,
     },
-    /// The meta refers to a page that cannot exist in the file.
     #[error(
         "meta page of transaction {txid}: {field} page {found} is out of range: must be at \
          least 2 and below the high-water mark {high_water_mark}"
     )]
     OutOfRange {
-        /// The transaction that wrote the meta.
         txid: u64,
         /// The field: `root` or `free list`.
         field: &'static str,
-        /// The page number in this field.
         found: u64,
-        /// Number of pages according to the meta page.
         high_water_mark: u64,
     },
     /// More pages than [`MAX_PAGES`], the limit that keeps the memory bounded.
     #[error("the file is too large to check: {high_water_mark} pages, limit {MAX_PAGES}")]
-    TooManyPages {
-        /// Number of pages according to the meta page.
-        high_water_mark: u64,
-    },
+    TooManyPages { high_water_mark: u64 },
 }
 
 impl<'a> BoltFile<'a> {
@@ -120,6 +105,11 @@ impl<'a> BoltFile<'a> {
     pub fn logical_bytes(&self) -> u64 {
         // Cannot overflow: `open` has checked that this is at most the size of the file.
         self.meta.high_water_mark * u64::from(self.meta.page_size)
+    }
+
+    pub(crate) fn read_at(&self, buf: &mut [u8], offset: u64) -> Result<(), FileAccessError> {
+        let read = self.file.read_exact_at(buf, offset);
+        read.map_err(FileAccessError::read(offset))
     }
 
     pub(crate) fn page_offset(&self, page: u64) -> u64 {

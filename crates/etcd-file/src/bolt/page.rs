@@ -4,7 +4,7 @@
 //! 64 KiB windows. Most pages fit in the first window.
 
 use super::meta::PAGE_HEADER_BYTES;
-use super::{BoltFile, ByteOrder, MAX_KEY_BYTES};
+use super::{BoltFile, ByteOrder, MAX_DEPTH, MAX_KEY_BYTES};
 use crate::{FileAccessError, ReadAt};
 
 pub(crate) const FLAG_BRANCH: u16 = 0x01;
@@ -17,15 +17,29 @@ const WINDOW_BYTES: u64 = 64 * 1024;
 /// Keys up to this length are read, so that the walk can report an oversized key and continue.
 const READABLE_KEY_BYTES: u32 = 2 * MAX_KEY_BYTES;
 
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum PageError {
-    Failed(FileAccessError),
+    #[error(transparent)]
+    Failed(#[from] FileAccessError),
+    #[error("{0}")]
     Damaged(String),
 }
 
-impl From<FileAccessError> for PageError {
-    fn from(failure: FileAccessError) -> Self {
-        PageError::Failed(failure)
+impl BoltFile<'_> {
+    /// Checks that a tree may refer to page `id` at this depth.
+    pub(super) fn check_reference(&self, id: u64, depth: usize) -> Result<(), PageError> {
+        let high_water_mark = self.meta.high_water_mark;
+        let problem = if depth >= MAX_DEPTH {
+            format!("tree is more than {MAX_DEPTH} levels deep")
+        } else if !(2..high_water_mark).contains(&id) {
+            format!(
+                "page reference is out of range: must be at least 2 and below the \
+                 high-water mark {high_water_mark}"
+            )
+        } else {
+            return Ok(());
+        };
+        Err(PageError::Damaged(problem))
     }
 }
 
@@ -375,7 +389,6 @@ impl<'a> ElementValue<'a> {
         ElementValue(Inner::Whole(bytes))
     }
 
-    /// Returns the length in bytes.
     #[must_use]
     pub fn len(&self) -> u64 {
         match &self.0 {
@@ -384,7 +397,6 @@ impl<'a> ElementValue<'a> {
         }
     }
 
-    /// Returns whether the value is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
@@ -420,6 +432,20 @@ impl<'a> ElementValue<'a> {
                 window.get(*file, *start + at, piece, *start + *len)
             }
         }
+    }
+
+    /// Copies a range of the value. The caller must limit its length.
+    pub fn read_range(&mut self, range: std::ops::Range<u64>) -> Result<Vec<u8>, FileAccessError> {
+        let mut bytes = Vec::with_capacity(range.end.saturating_sub(range.start) as usize);
+        self.for_each_chunk(range.start, range.end, |piece| {
+            bytes.extend_from_slice(piece)
+        })?;
+        Ok(bytes)
+    }
+
+    /// Copies the whole value. The caller must limit its length.
+    pub fn read_all(&mut self) -> Result<Vec<u8>, FileAccessError> {
+        self.read_range(0..self.len())
     }
 
     /// Passes the bytes in `at..end` to `each`, in as few chunks as possible.

@@ -15,12 +15,7 @@ pub enum KeyDifference {
     /// Only the second database has it.
     Returns(KeyState),
     /// Both have it, with different values.
-    Differs {
-        /// In the first database.
-        from: KeyState,
-        /// In the second database.
-        to: KeyState,
-    },
+    Differs { from: KeyState, to: KeyState },
 }
 
 /// The kind of a [`KeyDifference`], without the key's state.

@@ -7,31 +7,23 @@ use crate::mvcc::{RecordsError, Revision};
 use crate::new_cluster::DatabaseInfoError;
 use crate::raft::{WalError, WalTailProblem};
 
-/// An error reading a database's keys.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum KeyspaceError {
-    /// The file is not a database.
     #[error(transparent)]
     Open(#[from] BoltOpenError),
-    /// A record can't be read.
     #[error(transparent)]
     Records(#[from] RecordsError),
-    /// A small bucket can't be read.
     #[error(transparent)]
     Facts(#[from] DatabaseInfoError),
-    /// The WAL can't be read.
     #[error(transparent)]
     Log(#[from] WalError),
-    /// A key is too long to compare.
     #[error(
         "the key at revision {revision} is too long to compare: {found_bytes} bytes, limit \
          {MAX_KEY_BYTES}"
     )]
     LongKey {
-        /// The revision of the record.
         revision: Revision,
-        /// Length of the key, in bytes.
         found_bytes: u64,
     },
     /// The WAL does not continue the database.
@@ -39,12 +31,7 @@ pub enum KeyspaceError {
     Tail(#[from] WalTailProblem),
     /// More entries, or more changed keys, than fit in the memory budget.
     #[error("the WAL is too far ahead of the database to replay: more than {limit} {what}")]
-    TooMuch {
-        /// The quantity that exceeded the limit.
-        what: &'static str,
-        /// The limit.
-        limit: usize,
-    },
+    TooMuch { what: &'static str, limit: usize },
 }
 
 impl KeyspaceError {

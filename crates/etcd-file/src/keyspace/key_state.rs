@@ -16,21 +16,16 @@ pub(super) type LabelId = u16;
 /// The newest record of a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyState {
-    /// The key.
     pub key: Vec<u8>,
-    /// The revision of the record.
     pub mod_revision: Revision,
-    /// The revision that created the key.
     pub create_revision: i64,
     /// Number of changes since then.
     pub version: i64,
     /// The lease that the key is attached to, or 0.
     pub lease: i64,
-    /// Length of the value, in bytes.
     pub value_bytes: u64,
     pub(super) fingerprint: KeyHash,
     pub(super) label: LabelId,
-    /// Whether the record deletes the key.
     pub(super) is_deleted: bool,
 }
 

@@ -4,9 +4,9 @@
 //! known. Otherwise a full scan is needed.
 
 use super::error::KeyspaceError;
-use crate::bolt::{BoltFile, ElementValue};
+use crate::bolt::BoltFile;
 use crate::mvcc::buckets::KEY_BUCKET;
-use crate::mvcc::{KeyValue, RecordKey, RecordsError, Revision, decode_record, for_each_record};
+use crate::mvcc::{RecordKey, RecordsError, Revision, decode_record, for_each_record};
 use crate::{FileAccessError, ReadAhead, ReadAt};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -68,7 +68,7 @@ pub fn map_newest_values<T>(
                 found.remove(&key);
                 return Ok(());
             }
-            let content = read_user_value(&record, value)?;
+            let content = value.read_range(record.value)?;
             if found.len() < MAX_KEYS || found.contains_key(&key) {
                 found.insert(key, part_of(&content));
             }
@@ -91,10 +91,7 @@ pub fn values_at(
         return Ok(found);
     };
     for (key, revision) in keys {
-        let first = Revision {
-            main: *revision,
-            sub: 0,
-        };
+        let first = Revision::first_of(*revision);
         records.seek(&first.to_key())?;
         // One transaction can change many keys.
         while let Some(mut item) = records.next()? {
@@ -111,19 +108,9 @@ pub fn values_at(
                 continue;
             }
             if !record_key.tombstone && record.value.end - record.value.start <= max_bytes {
-                found.insert(key.clone(), read_user_value(&record, &mut item.value)?);
+                found.insert(key.clone(), item.value.read_range(record.value)?);
             }
         }
     }
     Ok(found)
-}
-
-fn read_user_value(
-    record: &KeyValue,
-    value: &mut ElementValue<'_>,
-) -> Result<Vec<u8>, FileAccessError> {
-    let (start, end) = (record.value.start, record.value.end);
-    let mut content = Vec::with_capacity((end - start) as usize);
-    value.for_each_chunk(start, end, |piece| content.extend_from_slice(piece))?;
-    Ok(content)
 }

@@ -40,11 +40,7 @@ fn user_key(
             found_bytes,
         });
     }
-    let mut key = Vec::with_capacity(found_bytes as usize);
-    value.for_each_chunk(record.key.start, record.key.end, |piece| {
-        key.extend_from_slice(piece);
-    })?;
-    Ok(key)
+    Ok(value.read_range(record.key.clone())?)
 }
 
 fn to_key_state(

@@ -72,13 +72,9 @@ impl<'b, 'f> RecordsByRevision<'b, 'f> {
         let Some(mut item) = records.next()? else {
             return Ok(None);
         };
-        let bytes = item.value.len();
-        if item.key != key || bytes > self.max_bytes {
+        if item.key != key || item.value.len() > self.max_bytes {
             return Ok(None);
         }
-        let mut stored = Vec::with_capacity(bytes as usize);
-        item.value
-            .for_each_chunk(0, bytes, |piece| stored.extend_from_slice(piece))?;
-        Ok(Some(stored))
+        Ok(Some(item.value.read_all()?))
     }
 }

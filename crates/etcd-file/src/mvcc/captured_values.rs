@@ -36,10 +36,7 @@ impl CapturedValues {
         if !self.0.keys().any(|key| key.len() as u64 == key_bytes) {
             return Ok(());
         }
-        let mut key = Vec::new();
-        stored.for_each_chunk(record.key.start, record.key.end, |piece| {
-            key.extend_from_slice(piece);
-        })?;
+        let key = stored.read_range(record.key.clone())?;
         let Some(newest) = self.0.get_mut(&key) else {
             return Ok(());
         };
@@ -48,11 +45,7 @@ impl CapturedValues {
             *newest = None;
             return Ok(());
         }
-        let mut value = Vec::new();
-        stored.for_each_chunk(record.value.start, record.value.end, |piece| {
-            value.extend_from_slice(piece);
-        })?;
-        *newest = Some(value);
+        *newest = Some(stored.read_range(record.value.clone())?);
         Ok(())
     }
 }

@@ -383,11 +383,7 @@ impl<'s> ContentChecker<'s> {
             ),
             Err(error) => format!("member {}: invalid JSON: {error}", printable(entry.key)),
         };
-        self.findings.push(
-            Finding::error(problem)
-                .on_page(entry.page, entry.offset_bytes)
-                .in_bucket(&self.bucket_name),
-        );
+        self.add(entry, StartupProblem::Error(problem));
     }
 
     /// Checks a value that etcd decodes at startup. The size limit is far above etcd's request
@@ -399,16 +395,12 @@ impl<'s> ContentChecker<'s> {
     ) -> Result<(), FileAccessError> {
         const MAX_BYTES: u64 = 16 << 20;
         let (key, len) = (entry.key, entry.value.len());
-        let mut value = Vec::new();
-        if len <= MAX_BYTES {
-            entry
-                .value
-                .for_each_chunk(0, len, |piece| value.extend_from_slice(piece))?;
-        } else {
+        if len > MAX_BYTES {
             let problem = format!("value is {len} bytes, expected at most {MAX_BYTES}");
             self.add(entry, StartupProblem::Error(problem));
             return Ok(());
         }
+        let value = entry.value.read_all()?;
         let checked = match bucket {
             Bucket::Lease => startup_checks::check_lease(key, &value),
             Bucket::Auth => startup_checks::check_auth(key, &value),

@@ -46,19 +46,18 @@ impl GapDetector {
         revision: Revision,
         (page, offset_bytes): (u64, u64),
     ) {
-        let previous = after.unwrap_or(Revision {
-            main: FIRST_REVISION,
-            sub: 0,
-        });
+        let previous = after.unwrap_or(Revision::first_of(FIRST_REVISION));
         let expected_sub = if revision.main == previous.main {
             previous.sub.saturating_add(1)
         } else {
             0
         };
-        let highest = match revision.sub > expected_sub {
-            true => revision.main,
-            false if revision.main > previous.main.saturating_add(1) => revision.main - 1,
-            false => return,
+        let highest = if revision.sub > expected_sub {
+            revision.main
+        } else if revision.main > previous.main.saturating_add(1) {
+            revision.main - 1
+        } else {
+            return;
         };
         self.last = Some(Gap {
             after,

@@ -13,14 +13,11 @@ use crate::bolt::BoltFile;
 use crate::{FileAccessError, Progress};
 use crc32c::crc32c_append;
 
-/// An error computing HashKV.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum HashKvError {
-    /// A record can't be read.
     #[error(transparent)]
     Records(#[from] RecordsError),
-    /// More records than fit in the memory budget.
     #[error(
         "too many records to hash within the memory limit (more than {})",
         LiveRecords::MAX

@@ -16,9 +16,7 @@ const FIELD_HEAD_BYTES: u64 = 20;
 pub struct KeyValue {
     /// The byte range of the user's key.
     pub key: Range<u64>,
-    /// The revision that created the key.
     pub create_revision: i64,
-    /// The revision of this change.
     pub mod_revision: i64,
     /// Number of changes of the key since it was created; 1 for the first.
     pub version: i64,
@@ -28,19 +26,14 @@ pub struct KeyValue {
     pub lease: i64,
 }
 
-/// An error decoding a record.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum KeyValueDecodeError {
-    /// The bytes are not protobuf, or not this message.
     #[error("malformed record at byte {at_bytes}: {problem}")]
     Malformed {
-        /// The offset within the value.
         at_bytes: u64,
-        /// A description of the problem.
         problem: &'static str,
     },
-    /// The file could not be read.
     #[error(transparent)]
     Failed(#[from] FileAccessError),
 }

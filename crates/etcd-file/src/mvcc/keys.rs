@@ -150,7 +150,7 @@ impl<'s> KeyTracker<'s> {
                         "the number of keys is implausibly high",
                     )));
                 }
-                waiting.extend(spilled.into_partitions()?.map(|part| (depth, part)));
+                waiting.extend(spilled.into_partitions().map(|part| (depth, part)));
             }
             let Some((depth, partition)) = waiting.pop() else {
                 return Ok(());
@@ -215,12 +215,12 @@ impl Spilled {
         Ok(())
     }
 
-    fn into_partitions(self) -> Result<impl Iterator<Item = Partition>, FileAccessError> {
+    fn into_partitions(self) -> impl Iterator<Item = Partition> {
         let file: std::rc::Rc<dyn Scratch> = self.file.into();
-        Ok(self.partitions.into_iter().map(move |waiting| Partition {
+        self.partitions.into_iter().map(move |waiting| Partition {
             file: file.clone(),
             waiting,
-        }))
+        })
     }
 }
 

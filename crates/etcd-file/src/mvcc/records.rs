@@ -6,14 +6,11 @@ use crate::access_error::report_progress;
 use crate::bolt::{BoltFile, CursorError, ElementValue};
 use crate::{FileAccessError, Progress};
 
-/// An error reading records.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RecordsError {
-    /// The tree can't be read.
     #[error(transparent)]
     Cursor(#[from] CursorError),
-    /// A record can't be read.
     #[error("bucket \"key\": {0}")]
     Record(String),
 }

@@ -24,6 +24,12 @@ impl fmt::Display for Revision {
 }
 
 impl Revision {
+    /// Returns the first change of the transaction `main`.
+    #[must_use]
+    pub fn first_of(main: i64) -> Self {
+        Self { main, sub: 0 }
+    }
+
     /// Encodes the bucket key of a put at this revision.
     #[must_use]
     pub fn to_key(self) -> Vec<u8> {
@@ -34,43 +40,23 @@ impl Revision {
     }
 }
 
-/// The key of a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RecordKey {
-    /// The revision of the change.
     pub revision: Revision,
-    /// Whether the change deleted the key.
     pub tombstone: bool,
 }
 
-/// An error parsing a record key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RevisionError {
-    /// The length fits neither a put nor a tombstone.
     #[error("revision is {found} bytes, expected {REVISION_BYTES} (or one more for a tombstone)")]
-    Length {
-        /// Number of bytes that were found.
-        found: usize,
-    },
-    /// No underscore between the two numbers.
+    Length { found: usize },
     #[error("revision separator (byte {SEPARATOR_AT}) is {found:#04x}, expected {SEPARATOR:#04x}")]
-    Separator {
-        /// The byte that was found.
-        found: u8,
-    },
-    /// The 18th byte is not the tombstone mark.
+    Separator { found: u8 },
     #[error("revision tombstone marker is {found:#04x}, expected {TOMBSTONE:#04x}")]
-    Mark {
-        /// The byte that was found.
-        found: u8,
-    },
-    /// One of the two numbers is negative.
+    Mark { found: u8 },
     #[error("revision {found} is negative")]
-    Negative {
-        /// The revision that was found.
-        found: Revision,
-    },
+    Negative { found: Revision },
 }
 
 impl RecordKey {
@@ -94,31 +80,13 @@ impl RecordKey {
             [found] => return Err(RevisionError::Mark { found: *found }),
             _ => return Err(wrong_length),
         };
-        let [
-            m0,
-            m1,
-            m2,
-            m3,
-            m4,
-            m5,
-            m6,
-            m7,
-            separator,
-            s0,
-            s1,
-            s2,
-            s3,
-            s4,
-            s5,
-            s6,
-            s7,
-        ] = *bytes;
+        let [m0, m1, m2, m3, m4, m5, m6, m7, separator, sub @ ..] = *bytes;
         if separator != SEPARATOR {
             return Err(RevisionError::Separator { found: separator });
         }
         let revision = Revision {
             main: i64::from_be_bytes([m0, m1, m2, m3, m4, m5, m6, m7]),
-            sub: i64::from_be_bytes([s0, s1, s2, s3, s4, s5, s6, s7]),
+            sub: i64::from_be_bytes(sub),
         };
         if revision.main < 0 || revision.sub < 0 {
             return Err(RevisionError::Negative { found: revision });

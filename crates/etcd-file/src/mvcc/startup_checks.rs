@@ -2,25 +2,15 @@
 //!
 //! For each rule, some version from 3.4 to 3.7 was observed to crash or lose data.
 
+use crate::finding::printable;
+use crate::wire::WireFieldType::{Bytes, Message, Number};
 use crate::wire::{self, WireFieldType, WireValue};
 use serde_json::Value as Json;
 
 /// `User` in `api/authpb/auth.proto`: name, password, roles, options.
-const USER: &[WireFieldType] = &[
-    WireFieldType::Bytes,
-    WireFieldType::Bytes,
-    WireFieldType::Bytes,
-    WireFieldType::Message(&[WireFieldType::Number]),
-];
+const USER: &[WireFieldType] = &[Bytes, Bytes, Bytes, Message(&[Number])];
 /// `Role`: name, permissions (type, key, range end).
-const ROLE: &[WireFieldType] = &[
-    WireFieldType::Bytes,
-    WireFieldType::Message(&[
-        WireFieldType::Number,
-        WireFieldType::Bytes,
-        WireFieldType::Bytes,
-    ]),
-];
+const ROLE: &[WireFieldType] = &[Bytes, Message(&[Number, Bytes, Bytes])];
 /// etcd's own limit. A larger TTL overflows, and etcd deletes the lease's keys at startup.
 pub(crate) const MAX_TTL_S: i64 = 9_000_000_000;
 
@@ -127,10 +117,7 @@ fn check_name(key: &[u8], name: &[u8], what: &str) -> Result<(), StartupProblem>
     if key == name {
         return Ok(());
     }
-    let (key, name) = (
-        crate::finding::printable(key),
-        crate::finding::printable(name),
-    );
+    let (key, name) = (printable(key), printable(name));
     error(format!(
         "{what} \"{key}\": stored name \"{name}\" does not match the key"
     ))
@@ -142,7 +129,7 @@ pub(super) fn check_member_id(key: &[u8]) -> Result<(), StartupProblem> {
     if (1..=16).contains(&key.len()) && key.iter().all(is_digit) && !key.starts_with(b"0") {
         return Ok(());
     }
-    let key = crate::finding::printable(key);
+    let key = printable(key);
     error(format!("\"{key}\" is not a hexadecimal member ID"))
 }
 
@@ -150,7 +137,7 @@ pub(super) fn check_member_id(key: &[u8]) -> Result<(), StartupProblem> {
 pub(super) fn check_cluster(key: &[u8], value: &[u8]) -> Result<(), StartupProblem> {
     match key {
         b"clusterVersion" if !is_version(value, true) => {
-            let value = crate::finding::printable(value);
+            let value = printable(value);
             error(format!(
                 "cluster version is \"{value}\", expected a version such as 3.6.0"
             ))
@@ -183,7 +170,7 @@ fn check_downgrade(value: &[u8]) -> Result<(), StartupProblem> {
     if enabled && !is_version(target.as_bytes(), false) {
         return error(format!(
             "a downgrade is in progress, but its target \"{}\" is not a valid version",
-            crate::finding::printable(target.as_bytes())
+            printable(target.as_bytes())
         ));
     }
     Ok(())
@@ -192,7 +179,7 @@ fn check_downgrade(value: &[u8]) -> Result<(), StartupProblem> {
 /// Checks the storage version in bucket `meta`. etcd treats an invalid one as missing.
 pub(super) fn check_storage_version(value: &[u8]) -> Result<(), StartupProblem> {
     if !is_version(value, false) {
-        let value = crate::finding::printable(value);
+        let value = printable(value);
         return Err(StartupProblem::Warning(format!(
             "storage version is \"{value}\", expected a version such as 3.6.0; etcd treats \
              it as missing"
@@ -202,7 +189,7 @@ pub(super) fn check_storage_version(value: &[u8]) -> Result<(), StartupProblem> 
     let (major, minor) = (numbers.next(), numbers.next());
     let old = matches!(minor, Some(b"0" | b"1" | b"2" | b"3" | b"4"));
     if major != Some(b"3") || old {
-        let value = crate::finding::printable(value);
+        let value = printable(value);
         return error(format!(
             "storage version is {value}, expected 3.5.0 or a later 3.x version"
         ));

@@ -4,7 +4,6 @@
 use super::config::encode_conf_state;
 use super::protobuf;
 use crate::membership::{MemberIdentity, go_json_string};
-use std::fmt::Write;
 
 /// Returns the file name and contents for a new cluster whose members were added in term 1.
 /// `members` must be sorted by ID.
@@ -40,18 +39,13 @@ fn v2_store_json(members: &[MemberIdentity]) -> String {
         .collect();
     let nodes = format!("{{{}}}", nodes.join(","));
     let members = format!("{{\"members\":{}}}", node("/0/members", "\"\"", &nodes));
-    let mut store = String::new();
     let tops = format!(
         "{{\"0\":{},\"1\":{}}}",
         node("/0", "\"\"", &members),
         node("/1", "\"\"", "{}")
     );
     let root = node("/", "\"\"", &tops);
-    let _ = write!(
-        store,
-        "{{\"Root\":{root},\"CurrentIndex\":1,\"CurrentVersion\":2}}"
-    );
-    store
+    format!("{{\"Root\":{root},\"CurrentIndex\":1,\"CurrentVersion\":2}}")
 }
 
 /// Encodes a v2 node. `children` is an object, possibly empty, for a directory and `null` for a

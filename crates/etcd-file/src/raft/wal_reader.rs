@@ -1,6 +1,7 @@
 //! Decodes a WAL (etcd-io/etcd: `server/storage/wal/{decoder,wal}.go`).
 
 use super::wal_writer::{CRC, ENTRY, METADATA, SNAPSHOT, STATE};
+use crate::wire::WireFieldType::{Bytes, Number};
 use crate::wire::{self, WireFieldType, WireValue};
 use crate::{FileAccessError, ReadAt};
 
@@ -10,21 +11,14 @@ const FRAME_BYTES: u64 = 8;
 /// A torn write leaves at least one sector of this size zeroed.
 const SECTOR_BYTES: u64 = 512;
 
-/// A WAL record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WalRecord<'b> {
     /// Identifies the WAL's owner.
-    Metadata {
-        /// The member ID.
-        member_id: u64,
-        /// The cluster ID.
-        cluster_id: u64,
-    },
+    Metadata { member_id: u64, cluster_id: u64 },
     /// A raft entry, which supersedes earlier entries at or after its index.
     Entry(WalEntry<'b>),
     /// Raft's `HardState`. The last one wins.
     State {
-        /// The term.
         term: u64,
         /// The member that this one voted for.
         vote: u64,
@@ -35,7 +29,6 @@ pub enum WalRecord<'b> {
     Snapshot {
         /// The index of the last entry.
         index: u64,
-        /// Its term.
         term: u64,
         /// The voters at that time.
         voters: Vec<u64>,
@@ -43,7 +36,7 @@ pub enum WalRecord<'b> {
 }
 
 /// A raft log entry.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct WalEntry<'b> {
     /// 0 for a request; 1 or 2 for a membership change.
     pub kind: u64,
@@ -63,8 +56,7 @@ impl WalEntry<'_> {
     }
 }
 
-/// The end of a WAL.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct WalEnd {
     /// The offset in the last segment after the last complete record.
     pub offset_bytes: u64,
@@ -77,19 +69,15 @@ pub struct WalEnd {
 /// Why reading ends at a record of the WAL.
 #[derive(Debug, thiserror::Error)]
 pub enum RecordError {
-    /// It is not the expected protobuf message.
     #[error("malformed record: {0}")]
     Malformed(#[from] wire::InvalidMessage),
     /// The checksum of the preceding records differs from the stored one.
     #[error("running checksum is {0:08x}, expected {1:08x}")]
     RunningChecksum(u32, u32),
-    /// Its computed checksum differs from the stored one.
     #[error("checksum is {0:08x}, expected {1:08x}")]
     Checksum(u32, u32),
-    /// etcd writes no records of this type.
     #[error("unknown record type {0}")]
     UnknownType(u64),
-    /// Raft would not accept the entry with this index.
     #[error("entry {0} has an invalid type")]
     InvalidEntry(u64),
     /// The caller wants no more records.
@@ -97,46 +85,31 @@ pub enum RecordError {
     Stopped,
 }
 
-/// An error reading a WAL.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum WalError {
-    /// A file could not be read.
     #[error("{segment}: {failure}")]
     Failed {
-        /// The name of the segment.
         segment: String,
-        /// The cause.
         failure: FileAccessError,
     },
-    /// A record is corrupt.
     #[error("{segment}, offset {offset_bytes}: {problem}")]
     Damaged {
-        /// The name of the segment.
         segment: String,
-        /// The offset of the record, in bytes.
         offset_bytes: u64,
         /// What was expected and what was found.
         problem: String,
     },
-    /// A segment is missing.
     #[error("WAL segment {number} is missing; the next segment found is {found}")]
-    Missing {
-        /// The number of the segment.
-        number: u64,
-        /// The name of the segment that was found.
-        found: String,
-    },
+    Missing { number: u64, found: String },
     /// A second pass found fewer entries than the first.
     #[error("the WAL changed while it was being read")]
     Changed,
 }
 
-/// A WAL segment file.
 pub struct WalSegment<'s> {
     /// `<number>-<index of its first entry>.wal`, each with 16 hex digits.
     pub name: String,
-    /// The file's contents.
     pub bytes: &'s dyn ReadAt,
 }
 
@@ -167,11 +140,7 @@ pub fn read_wal(
         buf: Vec::new(),
         on_record,
     };
-    let mut end = WalEnd {
-        offset_bytes: 0,
-        crc: 0,
-        is_torn: false,
-    };
+    let mut end = WalEnd::default();
     let mut expected = None;
     for (position, segment) in segments.iter().enumerate() {
         let number = segment_number(&segment.name).unwrap_or_default();
@@ -201,6 +170,10 @@ impl Reader<'_> {
             segment: segment.name.clone(),
             failure,
         };
+        let read = |buf: &mut [u8], at| {
+            let read = segment.bytes.read_exact_at(buf, at);
+            read.map_err(|error| failed(FileAccessError::read(at)(error)))
+        };
         let size_bytes = segment
             .bytes
             .size_bytes()
@@ -222,10 +195,7 @@ impl Reader<'_> {
                 return Ok(end(false));
             }
             let mut frame = [0; FRAME_BYTES as usize];
-            segment
-                .bytes
-                .read_exact_at(&mut frame, at)
-                .map_err(|error| failed(FileAccessError::read(at)(error)))?;
+            read(&mut frame, at)?;
             let frame = u64::from_le_bytes(frame);
             // The rest is preallocated space.
             if frame == 0 {
@@ -240,17 +210,15 @@ impl Reader<'_> {
             if whole > rest || len > MAX_RECORD_BYTES {
                 let problem =
                     format!("invalid record length {len} ({rest} bytes left in the segment)");
-                return match is_last && whole > rest {
-                    true => Ok(end(true)),
-                    false => Err(damaged(problem)),
+                return if is_last && whole > rest {
+                    Ok(end(true))
+                } else {
+                    Err(damaged(problem))
                 };
             }
             self.buf.resize(len as usize, 0);
             let data_at = at + FRAME_BYTES;
-            segment
-                .bytes
-                .read_exact_at(&mut self.buf, data_at)
-                .map_err(|error| failed(FileAccessError::read(data_at)(error)))?;
+            read(&mut self.buf, data_at)?;
             match self.record() {
                 Ok(()) => at = data_at + whole,
                 Err(_) if is_last && has_empty_sector(&self.buf, data_at) => return Ok(end(true)),
@@ -262,11 +230,7 @@ impl Reader<'_> {
     fn record(&mut self) -> Result<(), RecordError> {
         let (mut kind, mut crc) = (0, 0);
         let mut data: &[u8] = &[];
-        const FIELDS: &[WireFieldType] = &[
-            WireFieldType::Number,
-            WireFieldType::Number,
-            WireFieldType::Bytes,
-        ];
+        const FIELDS: &[WireFieldType] = &[Number, Number, Bytes];
         wire::read(
             &self.buf,
             FIELDS,
@@ -311,18 +275,8 @@ impl Reader<'_> {
 }
 
 fn entry(bytes: &[u8]) -> Result<WalEntry<'_>, RecordError> {
-    const FIELDS: &[WireFieldType] = &[
-        WireFieldType::Number,
-        WireFieldType::Number,
-        WireFieldType::Number,
-        WireFieldType::Bytes,
-    ];
-    let mut entry = WalEntry {
-        kind: 0,
-        term: 0,
-        index: 0,
-        data: &[],
-    };
+    const FIELDS: &[WireFieldType] = &[Number, Number, Number, Bytes];
+    let mut entry = WalEntry::default();
     wire::read(
         bytes,
         FIELDS,
@@ -341,11 +295,7 @@ fn snapshot(bytes: &[u8]) -> Result<WalRecord<'static>, RecordError> {
     let (mut index, mut term, mut config) = (0, 0, &[][..]);
     wire::read(
         bytes,
-        &[
-            WireFieldType::Number,
-            WireFieldType::Number,
-            WireFieldType::Bytes,
-        ],
+        &[Number, Number, Bytes],
         &mut |field, content| match (field, content) {
             (1, WireValue::Number(number)) => index = number,
             (2, WireValue::Number(number)) => term = number,
@@ -354,7 +304,7 @@ fn snapshot(bytes: &[u8]) -> Result<WalRecord<'static>, RecordError> {
         },
     )?;
     let mut voters = Vec::new();
-    wire::read(config, &[WireFieldType::Number], &mut |_, content| {
+    wire::read(config, &[Number], &mut |_, content| {
         if let WireValue::Number(id) = content {
             voters.push(id);
         }

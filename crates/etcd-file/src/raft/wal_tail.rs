@@ -15,33 +15,16 @@ pub enum WalTailProblem {
     /// A record is corrupt, or a segment is missing.
     #[error(transparent)]
     Unreadable(#[from] WalError),
-    /// Entries are missing.
     #[error("the WAL has a gap: entry {last} is followed by entry {next}")]
-    Gap {
-        /// The index before the gap.
-        last: u64,
-        /// The index after it.
-        next: u64,
-    },
-    /// The database is ahead of the WAL.
+    Gap { last: u64, next: u64 },
     #[error(
         "the WAL ends at entry {last}, but the database has applied entry {applied}: the \
          WAL is truncated or belongs to another database"
     )]
-    EndsEarly {
-        /// The last index in the WAL.
-        last: u64,
-        /// The last index in the database.
-        applied: u64,
-    },
+    EndsEarly { last: u64, applied: u64 },
     /// Data follows the end of the WAL, because of a torn write or a zeroed block.
     #[error("{segment}: unreadable data after offset {offset_bytes}")]
-    DataAfterEnd {
-        /// The name of the segment.
-        segment: String,
-        /// Where its last readable record ends.
-        offset_bytes: u64,
-    },
+    DataAfterEnd { segment: String, offset_bytes: u64 },
 }
 
 /// The entries that continue a database without a gap, as far as the WAL can be read.
@@ -156,13 +139,11 @@ impl<'t, 's> WalTail<'t, 's> {
         self.applied.saturating_add(self.len())
     }
 
-    /// Returns the number of entries.
     #[must_use]
     pub fn len(&self) -> u64 {
         self.entries.len() as u64
     }
 
-    /// Returns whether the tail is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()

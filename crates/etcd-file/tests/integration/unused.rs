@@ -72,9 +72,10 @@ fn nested_buckets_are_in_use_and_a_free_leaf_is_not() {
         let last = file.len() - 4096;
         file.copy_within(2 * 4096..3 * 4096, last);
         let id = last as u64 / 4096;
-        let id = match big_endian {
-            true => id.to_be_bytes(),
-            false => id.to_le_bytes(),
+        let id = if big_endian {
+            id.to_be_bytes()
+        } else {
+            id.to_le_bytes()
         };
         file[last..last + 8].copy_from_slice(&id);
         let unused = unused_blocks_sequential(&BoltFile::open(&file).unwrap(), 4096).unwrap();

@@ -258,7 +258,7 @@ impl SnapshotExtractor<'_> {
     }
 
     fn write(&mut self, source: &mut dyn Read) -> io::Result<File> {
-        let mut file = scratch_file::create_file(self.dir)?;
+        let mut file = scratch_file::create_in_temp_dir(self.dir)?;
         let mut piece = vec![0; CHUNK_BYTES];
         loop {
             let length = source.read(&mut piece)?;

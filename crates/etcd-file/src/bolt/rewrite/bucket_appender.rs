@@ -25,7 +25,6 @@ pub struct BucketAppender<'r, 'b, 'f> {
 pub struct CompletedPages {
     /// The file offset in bytes.
     pub offset: u64,
-    /// The concatenated pages.
     pub bytes: Vec<u8>,
 }
 
@@ -37,16 +36,12 @@ impl<'b, 'f> BoltRewrite<'b, 'f> {
     ) -> Result<BucketAppender<'r, 'b, 'f>, RewriteError> {
         let (mut leaf, mut levels) = (Vec::new(), Vec::new());
         let last;
-        match self.root_page(bucket)? {
+        match self.root_page(bucket) {
             Some(root) => (levels, last) = reusable_edge(self.bolt, root)?,
             None => {
                 let entries = self.read(bucket)?;
                 last = entries.last_key_value().map(|(key, _)| key.clone());
-                leaf.extend(entries.into_iter().map(|(key, value)| LeafElement {
-                    key,
-                    value,
-                    is_bucket: false,
-                }));
+                leaf.extend(entries.into_iter().map(LeafElement::from_entry));
             }
         }
         Ok(BucketAppender {
@@ -67,7 +62,7 @@ impl<'b, 'f> BoltRewrite<'b, 'f> {
         bucket: &[u8],
         end: &[u8],
     ) -> Result<BucketAppender<'r, 'b, 'f>, RewriteError> {
-        let (bolt, root) = (self.bolt, self.root_page(bucket)?);
+        let (bolt, root) = (self.bolt, self.root_page(bucket));
         let mut appending = BucketAppender {
             rewrite: self,
             bucket: bucket.into(),
@@ -90,10 +85,7 @@ impl<'b, 'f> BoltRewrite<'b, 'f> {
                 cursor.seek(&cut.key)?;
             }
             while let Some(mut item) = cursor.next()?.filter(|item| item.key < end) {
-                let (mut value, length) = (Vec::new(), item.value.len());
-                item.value
-                    .for_each_chunk(0, length, |piece| value.extend_from_slice(piece))?;
-                appending.push(item.key, &value)?;
+                appending.push(item.key, &item.value.read_all()?)?;
             }
         }
         Ok(appending)
@@ -116,11 +108,7 @@ impl<'r, 'b, 'f> BucketAppender<'r, 'b, 'f> {
                 bucket: crate::finding::printable(&self.bucket),
             });
         }
-        let leaf = LeafElement {
-            key: key.into(),
-            value: value.into(),
-            is_bucket: false,
-        };
+        let leaf = LeafElement::from_entry((key.into(), value.into()));
         let is_full = self.leaf_bytes + leaf.bytes() > self.rewrite.new.page_size()
             || self.leaf.len() >= MAX_ELEMENTS;
         if is_full && !self.leaf.is_empty() {

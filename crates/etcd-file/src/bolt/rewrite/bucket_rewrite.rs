@@ -35,10 +35,7 @@ impl<'b, 'f> BoltRewrite<'b, 'f> {
                     what: "the bucket list".into(),
                 });
             }
-            let mut value = Vec::new();
-            let len = item.value.len();
-            item.value
-                .for_each_chunk(0, len, |piece| value.extend_from_slice(piece))?;
+            let value = item.value.read_all()?;
             let element = RootElement {
                 value,
                 is_bucket: item.is_bucket,
@@ -70,13 +67,10 @@ impl<'b, 'f> BoltRewrite<'b, 'f> {
             read_bytes += item.key.len() as u64 + item.value.len();
             if read_bytes > MAX_IN_MEMORY_BYTES {
                 return Err(RewriteError::TooLarge {
-                    what: describe_bucket(name),
+                    what: format!("bucket {}", crate::finding::printable(name)),
                 });
             }
-            let mut value = Vec::new();
-            let len = item.value.len();
-            item.value
-                .for_each_chunk(0, len, |piece| value.extend_from_slice(piece))?;
+            let value = item.value.read_all()?;
             entries.insert(item.key.to_vec(), value);
         }
         Ok(entries)
@@ -84,7 +78,7 @@ impl<'b, 'f> BoltRewrite<'b, 'f> {
 
     /// Returns the last key of a top-level bucket of any size.
     pub fn last_key(&self, name: &[u8]) -> Result<Option<Vec<u8>>, RewriteError> {
-        match self.root_page(name)? {
+        match self.root_page(name) {
             Some(root) => spine::last_key(self.bolt, root),
             None => Ok(self.read(name)?.pop_last().map(|(key, _)| key)),
         }
@@ -92,14 +86,7 @@ impl<'b, 'f> BoltRewrite<'b, 'f> {
 
     /// Creates a top-level bucket or replaces its contents.
     pub fn replace(&mut self, name: &[u8], entries: BucketEntries) -> Result<(), RewriteError> {
-        let leaves: Vec<_> = entries
-            .into_iter()
-            .map(|(key, value)| LeafElement {
-                key,
-                value,
-                is_bucket: false,
-            })
-            .collect();
+        let leaves: Vec<_> = entries.into_iter().map(LeafElement::from_entry).collect();
         let sequence = self.sequence(name);
         let value = self.new.bucket(&leaves, sequence)?;
         self.set(name, value);
@@ -138,14 +125,10 @@ impl<'b, 'f> BoltRewrite<'b, 'f> {
     }
 
     /// Returns a bucket's root page, or `None` if it is missing or inline.
-    pub(super) fn root_page(&self, name: &[u8]) -> Result<Option<u64>, RewriteError> {
+    pub(super) fn root_page(&self, name: &[u8]) -> Option<u64> {
         let order = self.bolt.meta().byte_order;
         let element = self.root.get(name).filter(|element| element.is_bucket);
         let page = element.and_then(|element| order.u64_at(&element.value, 0));
-        Ok(page.filter(|page| *page != 0))
+        page.filter(|page| *page != 0)
     }
-}
-
-fn describe_bucket(bucket: &[u8]) -> String {
-    format!("bucket {}", crate::finding::printable(bucket))
 }

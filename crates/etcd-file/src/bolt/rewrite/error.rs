@@ -7,44 +7,28 @@ use crate::bolt::{CursorError, MAX_KEY_BYTES};
 /// they take a few hundred bytes.
 pub(super) const MAX_IN_MEMORY_BYTES: u64 = 16 << 20;
 
-/// An error modifying a database.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RewriteError {
-    /// The file could not be read.
     #[error(transparent)]
     Failed(#[from] FileAccessError),
-    /// The tree is corrupt.
     #[error(transparent)]
     Damaged(CursorError),
     /// A bucket or page is larger than etcd would ever make it.
     #[error("not an etcd database: {what} is larger than {MAX_IN_MEMORY_BYTES} bytes")]
-    TooLarge {
-        /// A description of the oversized item.
-        what: String,
-    },
-    /// An appended key does not sort last.
+    TooLarge { what: String },
     #[error(
         "cannot append to bucket {bucket:?}: the new key does not sort after the existing keys"
     )]
-    NotLast {
-        /// The bucket.
-        bucket: String,
-    },
-    /// A counter has reached its limit.
+    NotLast { bucket: String },
     #[error("the database's {what} is too high: {found}")]
     Overflow {
         /// `transaction ID` or `page count`.
         what: &'static str,
-        /// The number in the file.
         found: u64,
     },
-    /// A key whose length bbolt rejects.
     #[error("key is {found} bytes, expected 1 to {MAX_KEY_BYTES}")]
-    KeyLength {
-        /// Its length, in bytes.
-        found: usize,
-    },
+    KeyLength { found: usize },
 }
 
 impl From<CursorError> for RewriteError {
@@ -62,12 +46,10 @@ pub struct PendingWrites {
     /// The offset of the new pages, after all pages in use or already written. The file may be
     /// longer.
     pub old_bytes: u64,
-    /// The concatenated new pages.
     pub pages: Vec<u8>,
     /// Pages 0 and 1, to be written together at offset 0. Both point to the same tree, as in a
     /// snapshot.
     pub metas: Vec<u8>,
-    /// The new size of the file, in bytes.
     pub new_bytes: u64,
     /// The number of pages to write, including the two metas.
     pub written_pages: u64,

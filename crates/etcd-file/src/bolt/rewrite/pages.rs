@@ -71,7 +71,6 @@ impl NewPages {
         Ok(self.header(root, sequence))
     }
 
-    /// Encodes a bucket header.
     pub(super) fn header(&self, root: u64, sequence: u64) -> Vec<u8> {
         let mut header = Vec::new();
         self.order.put_u64(&mut header, root);
@@ -155,14 +154,7 @@ impl NewPages {
     fn branch(&mut self, children: &[BranchElement]) -> Result<u64, RewriteError> {
         let bytes = children.iter().map(BranchElement::bytes).sum::<usize>() + PAGE_HEADER_BYTES;
         let id = self.next_page();
-        let mut page = Vec::new();
-        self.page_header(
-            &mut page,
-            id,
-            FLAG_BRANCH,
-            children.len(),
-            self.overflow(bytes),
-        );
+        let mut page = self.page_header(id, FLAG_BRANCH, children.len(), self.overflow(bytes));
         let mut key_at = PAGE_HEADER_BYTES + children.len() * ELEMENT_BYTES as usize;
         for child in children {
             // An offset is relative to its own element.
@@ -178,8 +170,7 @@ impl NewPages {
     }
 
     fn leaf_bytes(&self, id: u64, overflow: u32, elements: &[LeafElement]) -> Vec<u8> {
-        let mut page = Vec::new();
-        self.page_header(&mut page, id, FLAG_LEAF, elements.len(), overflow);
+        let mut page = self.page_header(id, FLAG_LEAF, elements.len(), overflow);
         let mut key_at = PAGE_HEADER_BYTES + elements.len() * ELEMENT_BYTES as usize;
         for leaf in elements {
             let pos = key_at - page.len();
@@ -197,11 +188,13 @@ impl NewPages {
         page
     }
 
-    fn page_header(&self, page: &mut Vec<u8>, id: u64, flags: u16, count: usize, overflow: u32) {
-        self.order.put_u64(page, id);
-        self.order.put_u16(page, flags);
-        self.order.put_u16(page, count as u16);
-        self.order.put_u32(page, overflow);
+    fn page_header(&self, id: u64, flags: u16, count: usize, overflow: u32) -> Vec<u8> {
+        let mut page = Vec::new();
+        self.order.put_u64(&mut page, id);
+        self.order.put_u16(&mut page, flags);
+        self.order.put_u16(&mut page, count as u16);
+        self.order.put_u32(&mut page, overflow);
+        page
     }
 
     fn overflow(&self, bytes: usize) -> u32 {
@@ -270,6 +263,14 @@ impl NewPages {
 }
 
 impl LeafElement {
+    pub(super) fn from_entry((key, value): (Vec<u8>, Vec<u8>)) -> Self {
+        LeafElement {
+            key,
+            value,
+            is_bucket: false,
+        }
+    }
+
     pub(super) fn bytes(&self) -> usize {
         ELEMENT_BYTES as usize + self.key.len() + self.value.len()
     }

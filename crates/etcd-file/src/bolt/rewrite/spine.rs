@@ -3,7 +3,7 @@
 use super::error::{MAX_IN_MEMORY_BYTES, RewriteError};
 use super::pages::BranchElement;
 use crate::bolt::page::{Page, PageError, PageKind};
-use crate::bolt::{BoltFile, CursorError, MAX_DEPTH};
+use crate::bolt::{BoltFile, CursorError};
 
 /// The children of each branch, lowest level first, and the last key.
 type Edge = (Vec<Vec<BranchElement>>, Option<Vec<u8>>);
@@ -91,19 +91,9 @@ fn right_edge(
 }
 
 fn load(bolt: &BoltFile<'_>, page: &mut Page, id: u64, depth: usize) -> Result<(), RewriteError> {
-    let problem = if depth >= MAX_DEPTH {
-        format!("tree is more than {MAX_DEPTH} levels deep")
-    } else if !(2..bolt.meta.high_water_mark).contains(&id) {
-        format!(
-            "page reference is out of range: must be at least 2 and below the high-water mark {}",
-            bolt.meta.high_water_mark
-        )
-    } else {
-        return page
-            .load(bolt, id)
-            .map_err(|error| page_error(bolt, id, error));
-    };
-    Err(page_error(bolt, id, PageError::Damaged(problem)))
+    bolt.check_reference(id, depth)
+        .and_then(|()| page.load(bolt, id))
+        .map_err(|error| page_error(bolt, id, error))
 }
 
 fn page_error(bolt: &BoltFile<'_>, id: u64, error: PageError) -> RewriteError {

@@ -6,7 +6,7 @@ use super::halt::ReplayHalt;
 use super::request::{Compare, Operation, Put, Range, Request, Transaction, parse_request};
 use super::store::{ReplayStore, ReplayedKey, ValueLocation};
 use crate::bolt::BoltRewrite;
-use crate::mvcc::startup_checks::{MAX_TTL_S, parse_alarm};
+use crate::mvcc::startup_checks::{MAX_TTL_S, NO_SPACE, parse_alarm};
 use crate::raft::WalEntry;
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,7 +14,6 @@ use std::collections::{BTreeMap, BTreeSet};
 const AUTH: &[u8] = b"auth";
 const AUTH_ENABLED: &[u8] = b"authEnabled";
 const ALARM: &[u8] = b"alarm";
-const NO_SPACE: u64 = 1;
 const CORRUPT: u64 = 2;
 
 pub(super) struct Applier<'s, 'f> {

@@ -3,7 +3,6 @@
 use super::super::error::KeyspaceError;
 
 pub(super) enum ReplayHalt {
-    /// The files can't be read.
     Failed(KeyspaceError),
     /// The entry's effect cannot be determined.
     Stop(String),

@@ -1,6 +1,7 @@
 //! Decodes the WAL requests that affect keys (etcd-io/etcd:
 //! `api/etcdserverpb/{raft_internal,rpc}.proto`).
 
+use crate::wire::WireFieldType::{Bytes, Number};
 use crate::wire::{self, InvalidMessage, WireFieldType, WireValue, read_varint_fields};
 
 /// The nesting limit for transactions, deeper than any real client goes.
@@ -86,19 +87,13 @@ impl Compare<'_> {
 
 /// The client request fields of `InternalRaftRequest`: an ID followed by messages.
 const REQUEST: &[WireFieldType] = &{
-    let mut fields = [WireFieldType::Bytes; 11];
-    fields[0] = WireFieldType::Number;
+    let mut fields = [Bytes; 11];
+    fields[0] = Number;
     fields
 };
 const ENABLE_AUTH: u64 = 1000;
 /// The v2 API's `Request`, which 3.4 and 3.5 members also use to publish their names.
-const V2_REQUEST: &[WireFieldType] = &[
-    WireFieldType::Number,
-    WireFieldType::Bytes,
-    WireFieldType::Bytes,
-    WireFieldType::Bytes,
-    WireFieldType::Number,
-];
+const V2_REQUEST: &[WireFieldType] = &[Number, Bytes, Bytes, Bytes, Number];
 
 pub(super) fn parse_request(data: &[u8]) -> Result<Request<'_>, InvalidMessage> {
     let mut found = Vec::new();
@@ -154,14 +149,7 @@ const PARSERS: [(u64, Parser); 7] = [
 ];
 
 fn put(bytes: &[u8]) -> Result<Put<'_>, InvalidMessage> {
-    const FIELDS: &[WireFieldType] = &[
-        WireFieldType::Bytes,
-        WireFieldType::Bytes,
-        WireFieldType::Number,
-        WireFieldType::Number,
-        WireFieldType::Number,
-        WireFieldType::Number,
-    ];
+    const FIELDS: &[WireFieldType] = &[Bytes, Bytes, Number, Number, Number, Number];
     let mut put = Put::default();
     wire::read(
         bytes,
@@ -182,11 +170,7 @@ fn range(bytes: &[u8]) -> Result<Range<'_>, InvalidMessage> {
     let mut range = Range::default();
     wire::read(
         bytes,
-        &[
-            WireFieldType::Bytes,
-            WireFieldType::Bytes,
-            WireFieldType::Number,
-        ],
+        &[Bytes, Bytes, Number],
         &mut |field, content| match (field, content) {
             (1, WireValue::Bytes(key)) => range.key = key,
             (2, WireValue::Bytes(end)) => range.end = end,
@@ -201,7 +185,7 @@ fn transaction(bytes: &[u8], depth: usize) -> Result<Transaction<'_>, InvalidMes
         return Err(InvalidMessage("transactions are nested too deeply"));
     }
     let mut parts = Vec::new();
-    wire::read(bytes, &[WireFieldType::Bytes; 3], &mut |field, content| {
+    wire::read(bytes, &[Bytes; 3], &mut |field, content| {
         if let WireValue::Bytes(part) = content {
             parts.push((field, part));
         }
@@ -220,7 +204,7 @@ fn transaction(bytes: &[u8], depth: usize) -> Result<Transaction<'_>, InvalidMes
 
 fn operation(bytes: &[u8], depth: usize) -> Result<Operation<'_>, InvalidMessage> {
     let mut last = None;
-    wire::read(bytes, &[WireFieldType::Bytes; 4], &mut |field, content| {
+    wire::read(bytes, &[Bytes; 4], &mut |field, content| {
         if let (1..=4, WireValue::Bytes(part)) = (field, content) {
             last = Some((field, part));
         }
@@ -238,12 +222,7 @@ fn operation(bytes: &[u8], depth: usize) -> Result<Operation<'_>, InvalidMessage
 }
 
 fn range_request_revision(bytes: &[u8]) -> Result<u64, InvalidMessage> {
-    const FIELDS: &[WireFieldType] = &[
-        WireFieldType::Bytes,
-        WireFieldType::Bytes,
-        WireFieldType::Number,
-        WireFieldType::Number,
-    ];
+    const FIELDS: &[WireFieldType] = &[Bytes, Bytes, Number, Number];
     let mut revision = 0;
     wire::read(bytes, FIELDS, &mut |field, content| {
         if let (4, WireValue::Number(number)) = (field, content) {
@@ -256,14 +235,14 @@ fn range_request_revision(bytes: &[u8]) -> Result<u64, InvalidMessage> {
 fn compare(bytes: &[u8]) -> Result<Compare<'_>, InvalidMessage> {
     const RANGE_END: usize = 64;
     static FIELDS: [WireFieldType; RANGE_END] = {
-        let mut fields = [WireFieldType::Bytes; RANGE_END];
+        let mut fields = [Bytes; RANGE_END];
         // The result, the target, and all values but one are numbers.
-        fields[0] = WireFieldType::Number;
-        fields[1] = WireFieldType::Number;
-        fields[3] = WireFieldType::Number;
-        fields[4] = WireFieldType::Number;
-        fields[5] = WireFieldType::Number;
-        fields[7] = WireFieldType::Number;
+        fields[0] = Number;
+        fields[1] = Number;
+        fields[3] = Number;
+        fields[4] = Number;
+        fields[5] = Number;
+        fields[7] = Number;
         fields
     };
     let mut compare = Compare::default();
