@@ -18,7 +18,6 @@
 //! - [`sorter`]: external sorting.
 //! - [`wire`]: protobuf encoding.
 
-// Other projects can use this crate to read these formats, so every public item is documented.
 mod access_error;
 pub mod bolt;
 pub mod check;
