@@ -14,7 +14,6 @@ use policy::schedule::freshness::Freshness;
 const MAX_MESSAGE_CHARS: usize = 400;
 const MAX_LISTED_NODES: usize = 5;
 
-/// The observed state of a node.
 #[derive(Debug, Clone)]
 pub struct NodeObservation<'n> {
     pub name: &'n str,
@@ -92,19 +91,15 @@ pub fn evaluate_node(
 
 /// Explains why a node's backups are stale, using the most likely cause.
 fn stale_reason(node: &NodeObservation<'_>) -> String {
-    let has = match node
-        .reported
-        .and_then(|reported| reported.last_verified.as_ref())
-    {
+    let reported = node.reported;
+    let has = match reported.and_then(|reported| reported.last_verified.as_ref()) {
         Some(newest) => format!(
             "the most recent verified backup finished at {}",
             newest.finished_at
         ),
         None => "no verified backup".to_string(),
     };
-    let attempt = node
-        .reported
-        .and_then(|reported| reported.last_attempt.as_ref());
+    let attempt = reported.and_then(|reported| reported.last_attempt.as_ref());
     let failed = attempt.filter(|attempt| !attempt.succeeded);
     let reason = if let Some(problem) = &node.pod_problem {
         problem.clone()
@@ -114,7 +109,7 @@ fn stale_reason(node: &NodeObservation<'_>) -> String {
             "the last attempt failed ({}): {}",
             failed.reason, failed.message
         )
-    } else if let Some(problem) = node.reported.and_then(|reported| reported.problem.clone()) {
+    } else if let Some(problem) = reported.and_then(|reported| reported.problem.clone()) {
         problem
     } else {
         "the backup server is not reporting its status (the node may be down, or the server \
@@ -242,19 +237,12 @@ fn nodes_have(nodes: usize) -> String {
 }
 
 fn earlier(one: Option<Timestamp>, other: Option<Timestamp>) -> Option<Timestamp> {
-    match (one, other) {
-        (Some(one), Some(other)) => Some(one.min(other)),
-        (one, other) => one.or(other),
-    }
+    one.into_iter().chain(other).min()
 }
 
 fn join_problems(problems: &[String]) -> String {
-    let named = problems
-        .iter()
-        .take(MAX_LISTED_NODES)
-        .cloned()
-        .collect::<Vec<_>>()
-        .join(". ");
+    let named = problems.get(..MAX_LISTED_NODES).unwrap_or(problems);
+    let named = named.join(". ");
     match problems.len().saturating_sub(MAX_LISTED_NODES) {
         0 => named,
         more => format!("{named} (and {more} more)"),

@@ -43,7 +43,6 @@ impl ValidBackup {
 #[error("{0}")]
 pub struct InvalidBackup(String);
 
-/// Validates a `Backup` and fills in its defaults.
 pub fn validate(name: &str, spec: &BackupSpec) -> Result<ValidBackup, InvalidBackup> {
     let invalid = |problem: String| Err(InvalidBackup(problem));
     let etcd = &spec.etcd;

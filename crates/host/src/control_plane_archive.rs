@@ -19,7 +19,6 @@ const MAX_LISTED_FILES: usize = 20;
 /// Skipped directly below an archived directory, because kubeadm keeps copies of etcd's data there.
 const EXCLUDED_DIR: &str = "tmp";
 
-/// The result of writing an archive.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ArchiveSummary {
     /// Number of files, directories and links in the archive.
@@ -36,14 +35,11 @@ pub struct ArchiveSummary {
 impl ArchiveSummary {
     fn add_missing(&mut self, path: &Path, why: impl std::fmt::Display) {
         self.missing_files += 1;
-        match self.missing_files {
-            count if count <= MAX_LISTED_FILES => {
-                self.lacks.push(format!("{}: {why}", path.display()))
-            }
-            count if count == MAX_LISTED_FILES + 1 => self
-                .lacks
-                .push("additional missing files are not listed".into()),
-            _ => {}
+        if self.missing_files <= MAX_LISTED_FILES {
+            self.lacks.push(format!("{}: {why}", path.display()));
+        } else if self.missing_files == MAX_LISTED_FILES + 1 {
+            self.lacks
+                .push("additional missing files are not listed".into());
         }
     }
 }
@@ -87,11 +83,8 @@ pub fn create_archive(
         };
         let name = path.strip_prefix(root).unwrap_or(&path).to_path_buf();
         if metadata.is_dir() {
-            let below = std::fs::read_dir(&path).and_then(|entries| {
-                entries
-                    .map(|entry| entry.map(|entry| entry.path()))
-                    .collect::<io::Result<Vec<_>>>()
-            });
+            let below: io::Result<Vec<_>> = std::fs::read_dir(&path)
+                .and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
             let Some(mut below) = ok_or_record(&path, below, &mut archived) else {
                 continue;
             };

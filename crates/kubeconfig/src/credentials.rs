@@ -83,10 +83,8 @@ impl CredentialCache {
         } else if let Some(token) = &user.token {
             Some(bearer(token)?)
         } else if let Some(name) = &user.username {
-            Some(basic_auth(
-                name,
-                user.password.as_deref().unwrap_or_default(),
-            )?)
+            let password = user.password.as_deref().unwrap_or_default();
+            Some(basic_auth(name, password)?)
         } else if let Some(provider) = &user.auth_provider {
             if provider.name != "oidc" {
                 return Err(Error::AuthProvider(provider.name.clone()));
@@ -103,10 +101,8 @@ impl CredentialCache {
             })??;
             new.expiry = status.expiration_timestamp;
             if let Some((chain, key)) = status.client_certificate_data.zip(status.client_key_data) {
-                new.certificate = Some(tls::parse_client_identity(
-                    chain.as_bytes(),
-                    key.as_bytes(),
-                )?);
+                let identity = tls::parse_client_identity(chain.as_bytes(), key.as_bytes())?;
+                new.certificate = Some(identity);
             }
             status.token.as_deref().map(bearer).transpose()?
         } else {

@@ -96,25 +96,22 @@ fn is_direct(server: &Uri, no_proxy: &str) -> bool {
         return true;
     }
     let (host, port) = (host.to_lowercase(), port_or_default(server).to_string());
-    no_proxy
-        .to_lowercase()
-        .split(',')
-        .map(str::trim)
-        .any(|entry| {
-            if entry == "*" {
-                return true;
-            }
-            if let Ok(network) = entry.parse::<IpNet>() {
-                return ip.is_some_and(|ip| network.contains(&ip));
-            }
-            let (name, only_port) = split_port(entry);
-            let name_matches = match (name.parse::<IpAddr>(), ip) {
-                (Ok(listed), ip) => Some(listed.to_canonical()) == ip,
-                (Err(_), Some(_)) => false,
-                (Err(_), None) => is_in_domain(&host, name),
-            };
-            name_matches && (only_port.is_empty() || only_port == port)
-        })
+    let no_proxy = no_proxy.to_lowercase();
+    no_proxy.split(',').map(str::trim).any(|entry| {
+        if entry == "*" {
+            return true;
+        }
+        if let Ok(network) = entry.parse::<IpNet>() {
+            return ip.is_some_and(|ip| network.contains(&ip));
+        }
+        let (name, only_port) = split_port(entry);
+        let name_matches = match (name.parse::<IpAddr>(), ip) {
+            (Ok(listed), ip) => Some(listed.to_canonical()) == ip,
+            (Err(_), Some(_)) => false,
+            (Err(_), None) => is_in_domain(&host, name),
+        };
+        name_matches && (only_port.is_empty() || only_port == port)
+    })
 }
 
 /// Splits `host:port` and `[address]:port`. Any other entry has no port.

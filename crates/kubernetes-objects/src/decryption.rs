@@ -17,7 +17,7 @@ use serde::de::IgnoredAny;
 use std::collections::BTreeMap;
 
 /// A string that every `EncryptionConfiguration` file contains.
-pub const CONFIGURATION_MARKER: &str = "EncryptionConfiguration";
+pub const ENCRYPTION_CONFIGURATION: &str = "EncryptionConfiguration";
 
 /// Far more keys than all of a cluster's configurations have.
 const MAX_KEYS: usize = 1000;

@@ -45,7 +45,7 @@ struct Group {
     providers: Vec<BTreeMap<String, Option<Provider>>>,
 }
 
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
 struct Provider {
     name: Option<String>,
     #[serde(default, deserialize_with = "null_as_default")]
@@ -57,7 +57,6 @@ struct Key {
     name: String,
 }
 
-/// Why an `EncryptionConfiguration` cannot be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct InvalidConfiguration(String);
@@ -83,9 +82,7 @@ pub fn parse(text: &str) -> Result<Vec<EncryptedResources>, InvalidConfiguration
             "the resources list has more than {MAX_NAMES} entries"
         )));
     }
-    let mut count = 0;
-    for name in names {
-        count += 1;
+    for (name, count) in names.zip(1..) {
         if count > MAX_NAMES {
             return Err(InvalidConfiguration(format!(
                 "the file lists more than {MAX_NAMES} resources, providers and keys"
@@ -102,22 +99,17 @@ pub fn parse(text: &str) -> Result<Vec<EncryptedResources>, InvalidConfiguration
 
 fn group(group: Group) -> EncryptedResources {
     let providers = group.providers.into_iter().flatten();
+    let providers = providers.map(|(provider, settings)| {
+        let settings = settings.unwrap_or_default();
+        EncryptionProvider {
+            provider,
+            keys: settings.keys.into_iter().map(|key| key.name).collect(),
+            plugin: settings.name,
+        }
+    });
     EncryptedResources {
         resources: group.resources,
-        providers: providers
-            .map(|(provider, settings)| match settings {
-                None => EncryptionProvider {
-                    provider,
-                    keys: Vec::new(),
-                    plugin: None,
-                },
-                Some(settings) => EncryptionProvider {
-                    provider,
-                    keys: settings.keys.into_iter().map(|key| key.name).collect(),
-                    plugin: settings.name,
-                },
-            })
-            .collect(),
+        providers: providers.collect(),
     }
 }
 

@@ -41,24 +41,16 @@ fn compare(path: &str, from: Option<&Value>, to: Option<&Value>, all: &mut Vec<F
     match (from, to) {
         (Some(Value::Object(from)), Some(Value::Object(to))) => {
             for name in union_of_keys(from, to) {
-                compare(
-                    &join_field_path(path, name),
-                    from.get(name),
-                    to.get(name),
-                    all,
-                );
+                let path = join_field_path(path, name);
+                compare(&path, from.get(name), to.get(name), all);
             }
         }
         (Some(Value::Array(from)), Some(Value::Array(to))) => {
             let before = all.len();
             if let Some((from, to)) = index_by_name(from).zip(index_by_name(to)) {
                 for name in union_of_keys(&from, &to) {
-                    compare(
-                        &format!("{path}[{name}]"),
-                        from.get(name),
-                        to.get(name),
-                        all,
-                    );
+                    let path = format!("{path}[{name}]");
+                    compare(&path, from.get(name), to.get(name), all);
                 }
             }
             // The entries have no names, or only their order changed.
@@ -87,12 +79,13 @@ fn union_of_keys<'o>(
 
 pub fn join_field_path(path: &str, name: &str) -> String {
     // Label keys and file names can contain dots.
-    let name = match name.contains(['.', '/', '[', ' ']) {
-        true => format!("[{name}]"),
-        false if path.is_empty() => name.into(),
-        false => format!(".{name}"),
-    };
-    format!("{path}{name}")
+    if name.contains(['.', '/', '[', ' ']) {
+        format!("{path}[{name}]")
+    } else if path.is_empty() {
+        name.into()
+    } else {
+        format!("{path}.{name}")
+    }
 }
 
 /// Indexes a list's entries by name. Returns `None` if names are missing or not unique.

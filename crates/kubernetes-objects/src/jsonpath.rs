@@ -46,9 +46,10 @@ enum TemplatePart {
 impl JsonPathTemplate {
     pub fn parse(text: &str) -> Result<Self, TemplateError> {
         // Treat input without braces as a single path.
-        let path = match text.contains('{') {
-            true => text.to_string(),
-            false => format!("{{{text}}}"),
+        let path = if text.contains('{') {
+            text.to_string()
+        } else {
+            format!("{{{text}}}")
         };
         let mut rest = path.as_str();
         parse_parts(&mut rest, 0).map(JsonPathTemplate)

@@ -84,9 +84,7 @@ pub fn parse_object_key(key: &[u8], kind: &str) -> Option<ObjectIdentity> {
 pub(crate) fn parse_object_path(path: &[u8], kind: &str) -> Option<ObjectIdentity> {
     let path = KeyPath::parse(std::str::from_utf8(path).ok()?)?;
     Some(ObjectIdentity {
-        kind: Some(kind)
-            .filter(|kind| !kind.is_empty())
-            .map(str::to_string),
+        kind: (!kind.is_empty()).then(|| kind.into()),
         resource: path.resource.into(),
         namespace: path.namespace.map(str::to_string),
         name: path.name.into(),

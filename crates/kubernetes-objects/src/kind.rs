@@ -6,7 +6,7 @@
 use etcd_file::wire::first_field;
 
 pub(crate) const PROTOBUF: &[u8] = b"k8s\0";
-const ENCRYPTED: &[u8] = b"k8s:enc:";
+pub(crate) const ENCRYPTED: &[u8] = b"k8s:enc:";
 const MAX_KIND_BYTES: usize = 63;
 
 /// Returns the kind, such as `ConfigMap`, from the first bytes of a value. The kind is empty if the

@@ -1,6 +1,6 @@
 //! Decodes the keys and values that the API server stores in etcd. Performs no I/O.
 //!
-//! - `key`, `kind`, `values`, `lease`: map etcd keys and values to Kubernetes objects.
+//! - `key`, `kind`, `stored_fields`: map etcd keys and values to Kubernetes objects.
 //! - [`stored`]: decodes values as `kubectl get -o json` shows them.
 //! - [`selection`], `resource`, `selector`: resolve resource names and selectors.
 //! - [`field_diff`]: compares two states of an object.
@@ -15,7 +15,6 @@ pub mod field_diff;
 pub mod jsonpath;
 mod key;
 mod kind;
-mod lease;
 mod lost_objects;
 mod resource;
 mod restore_review;
@@ -26,17 +25,16 @@ mod stored_fields;
 mod yaml;
 
 pub use attachments::{VolumeAttachment, volume_attachments};
-pub use decryption::{CONFIGURATION_MARKER as ENCRYPTION_CONFIGURATION, DecryptionKeys};
+pub use decryption::{DecryptionKeys, ENCRYPTION_CONFIGURATION};
 pub use field_diff::{FieldChange, diff_fields};
 pub use key::{ObjectIdentity, cluster_namespace_key, cluster_namespace_keys, parse_object_key};
 pub use kind::{kind_label, parse_type_meta};
-pub use lease::{NODE_LEASE_PREFIXES, renewed_at_s};
 pub use lost_objects::{describe_loss, is_user_change, loss_rank};
 pub use resource::{ResourceType, built_in_resources, kubectl_name};
 pub use restore_review::{RestoreReview, ReviewConcern, ReviewRecordRef};
 pub use selector::{InvalidSelector, Selector};
 pub use stored_fields::{
-    created_at, is_terminating, last_writer, node_addresses, object_uid, volume_handle, written_at,
-    written_by,
+    NODE_LEASE_PREFIXES, created_at, is_terminating, last_writer, node_addresses, object_uid,
+    renewed_at_s, volume_handle, written_at, written_by,
 };
 pub use yaml::null_as_default;

@@ -32,10 +32,8 @@ pub fn loss_rank(object: &ObjectIdentity) -> Option<usize> {
     if AUTO_CREATED_CONFIG_MAPS.contains(&object.name.as_str()) {
         return None;
     }
-    let (group, resource) = match object.resource.rsplit_once('/') {
-        Some((group, resource)) => (group, resource),
-        None => ("", object.resource.as_str()),
-    };
+    let resource = object.resource.as_str();
+    let (group, resource) = resource.rsplit_once('/').unwrap_or(("", resource));
     let is_custom = group.contains('.') && !group.ends_with(".k8s.io");
     let resource = if is_custom {
         ANY_CUSTOM_RESOURCE
@@ -47,9 +45,10 @@ pub fn loss_rank(object: &ObjectIdentity) -> Option<usize> {
     // System components change only during upgrades, so they rank last.
     let namespace = object.namespace.as_deref().unwrap_or_default();
     let is_own = namespace.starts_with("kube-") || namespace.starts_with("openshift-");
-    Some(match is_own {
-        true => rank + USER_MANAGED_RESOURCES.len(),
-        false => rank,
+    Some(if is_own {
+        rank + USER_MANAGED_RESOURCES.len()
+    } else {
+        rank
     })
 }
 
@@ -61,10 +60,8 @@ pub fn is_user_change(from: Option<&[u8]>, to: Option<&[u8]>) -> bool {
         return true;
     };
     let changes = diff_fields(&from.object, &to.object);
-    changes.iter().any(|change| {
-        let is_status = change.field == "status" || change.field.starts_with("status.");
-        !is_status
-    })
+    let is_status = |field: &str| field == "status" || field.starts_with("status.");
+    changes.iter().any(|change| !is_status(&change.field))
 }
 
 /// Describes what a restore does to an object. The text follows the object's name.

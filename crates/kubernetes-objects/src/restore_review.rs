@@ -189,17 +189,14 @@ impl RestoreReview {
             };
             format!("{}  {detail}", named.name).trim_end().to_string()
         };
-        let concerns = self
-            .concerns
-            .iter()
-            .map(|(reason, (count, named))| ReviewConcern {
+        let concerns = self.concerns.iter().map(|(reason, (count, named))| {
+            let names = named.iter().map(|named| described(*reason, named));
+            ReviewConcern {
                 reason: reason.text(),
                 count: *count,
-                names: named
-                    .iter()
-                    .map(|named| described(*reason, named))
-                    .collect(),
-            });
+                names: names.collect(),
+            }
+        });
         concerns.collect()
     }
 }

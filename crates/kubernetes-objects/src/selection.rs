@@ -54,12 +54,12 @@ pub fn parse_resource_args(arguments: &[String]) -> Result<Vec<ResourceArg>, Inv
             .flat_map(|kind| names.iter().map(move |name| with_name(kind, Some(name))))
             .collect(),
     };
-    match all.is_empty() {
-        true => Err(InvalidSelection(format!(
+    if all.is_empty() {
+        return Err(InvalidSelection(format!(
             "{first:?} is not a valid resource type"
-        ))),
-        false => Ok(all),
+        )));
     }
+    Ok(all)
 }
 
 /// Selects objects of one resource, or of all resources.

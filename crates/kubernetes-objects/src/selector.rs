@@ -86,16 +86,12 @@ fn parse_requirement(text: &str) -> Option<Requirement> {
 impl std::fmt::Display for Selector {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         for (number, Requirement { label, test }) in self.0.iter().enumerate() {
-            let separator = if number == 0 { "" } else { "," };
+            f.write_str(if number == 0 { "" } else { "," })?;
             match test {
-                LabelOperator::Exists(true) => write!(f, "{separator}{label}")?,
-                LabelOperator::Exists(false) => write!(f, "{separator}!{label}")?,
-                LabelOperator::In(values) => {
-                    write!(f, "{separator}{label} in ({})", values.join(","))?
-                }
-                LabelOperator::NotIn(values) => {
-                    write!(f, "{separator}{label} notin ({})", values.join(","))?;
-                }
+                LabelOperator::Exists(true) => write!(f, "{label}")?,
+                LabelOperator::Exists(false) => write!(f, "!{label}")?,
+                LabelOperator::In(values) => write!(f, "{label} in ({})", values.join(","))?,
+                LabelOperator::NotIn(values) => write!(f, "{label} notin ({})", values.join(","))?,
             }
         }
         Ok(())

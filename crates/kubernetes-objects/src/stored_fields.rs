@@ -135,6 +135,20 @@ pub fn last_writer(object: &serde_json::Value) -> Option<(&str, jiff::Timestamp)
     managers.max_by_key(|(_, time)| *time)
 }
 
+/// Key prefixes of node Leases, which each kubelet renews every 10 s: the default, and OpenShift's.
+pub const NODE_LEASE_PREFIXES: [&str; 2] = [
+    "/registry/leases/kube-node-lease/",
+    "/kubernetes.io/leases/kube-node-lease/",
+];
+
+/// Returns a Lease's `renewTime` in Unix seconds (kubernetes/kubernetes: `generated.proto` of
+/// `k8s.io/api/coordination/v1`).
+#[must_use]
+pub fn renewed_at_s(value: &[u8]) -> Option<i64> {
+    let spec = first_field(protobuf_message(value)?, 2)?;
+    Some(first_number(first_field(spec, 4)?, 1)?.cast_signed())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -202,5 +216,20 @@ mod tests {
         let json = br#"{"metadata": {"managedFields": [{"manager": "a", "time": "2026-12-02T00:00:00Z"}, {"manager": "b"}]}}"#;
         assert_eq!(written_by(json).as_deref(), Some("a"));
         assert_eq!(written_by(b"k8s:enc:aescbc:v1:key:x"), None);
+    }
+
+    #[test]
+    fn reads_renew_time() {
+        let field = |number: u8, content: &[u8]| {
+            [&[number << 3 | 2, content.len() as u8], content].concat()
+        };
+        let time = [1 << 3, 0x85, 0x01];
+        let spec = [field(1, b"node1"), vec![2 << 3, 40], field(4, &time)].concat();
+        let lease = [field(1, b""), field(2, &spec)].concat();
+        let stored = [&b"k8s\0"[..], &field(1, b""), &field(2, &lease)].concat();
+        assert_eq!(renewed_at_s(&stored), Some(133));
+        for other in [&b"{}"[..], b"k8s\0", &stored[..stored.len() - 2]] {
+            assert_eq!(renewed_at_s(other), None);
+        }
     }
 }

@@ -3,6 +3,7 @@
 //!
 //! All of them are backed up, because missing one is worse than an unnecessary backup.
 
+use crate::etcd_settings::http_urls;
 use serde::Serialize;
 
 /// An etcd cluster other than the API server's main one.
@@ -63,10 +64,7 @@ pub(super) fn parse_overrides(
 }
 
 pub(super) fn parse_servers(list: &str, separator: char) -> Vec<String> {
-    let servers = list.split(separator).map(str::trim);
-    let is_url = |server: &&str| server.starts_with("http://") || server.starts_with("https://");
-    servers
-        .filter(is_url)
+    http_urls(list, separator)
         .map(|server| server.trim_end_matches('/').to_string())
         .collect()
 }

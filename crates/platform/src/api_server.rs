@@ -144,9 +144,8 @@ impl ApiServerConfig {
         flags: &FlagSettings,
         on_node: &dyn Fn(&str) -> String,
     ) {
-        let value = |name: &str| flags.get(name).map_or("", String::as_str);
-        let main = parse_servers(value("etcd-servers"), ',');
-        let (etcds, problems) = parse_overrides(value("etcd-servers-overrides"), &main);
+        let main = parse_servers(flags.get_or("etcd-servers", ""), ',');
+        let (etcds, problems) = parse_overrides(flags.get_or("etcd-servers-overrides", ""), &main);
         let file = |name: &str| flags.get(name).map(|path| on_node(&normalize_path(path)));
         self.etcds = etcds
             .into_iter()
@@ -192,11 +191,8 @@ impl ApiServerConfig {
                 return self.problems.push(problem);
             }
         };
-        for path in admission
-            .plugins
-            .into_iter()
-            .filter_map(|plugin| plugin.path.filter(|path| !path.is_empty()))
-        {
+        let paths = admission.plugins.into_iter().filter_map(|one| one.path);
+        for path in paths.filter(|path| !path.is_empty()) {
             let path = if path.starts_with('/') {
                 normalize_path(&path)
             } else {

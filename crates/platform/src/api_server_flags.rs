@@ -7,9 +7,8 @@
 use super::api_server::ApiServerConfig;
 use super::kubeadm::{API_SERVER_MANIFEST, KUBELET_PATHS};
 use super::node_files::{NodeFiles, parent};
-use super::static_pod::StaticPod;
 use crate::additional_etcds::parse_servers;
-use crate::located_etcd::{LocatedEtcd, MemberCandidate, Platform, PlatformError, read_node_file};
+use crate::located_etcd::{LocatedEtcd, MemberCandidate, Platform, PlatformError, read_static_pod};
 
 const CONFIG_DIR: &str = "/etc/kubernetes";
 pub(super) const KUBESPRAY_CERTIFICATES: &str = "/etc/ssl/etcd/";
@@ -20,13 +19,11 @@ pub(super) fn find(
     files: &dyn NodeFiles,
     is_here: &dyn Fn(&str) -> bool,
 ) -> Result<Option<LocatedEtcd>, PlatformError> {
-    let Some(manifest) = read_node_file(files, API_SERVER_MANIFEST)? else {
+    let Some(pod) = read_static_pod(files, API_SERVER_MANIFEST, "kube-apiserver")? else {
         return Ok(None);
     };
-    let incomplete = PlatformError::incomplete(API_SERVER_MANIFEST);
-    let pod = StaticPod::parse(&manifest, "kube-apiserver").map_err(|error| incomplete(error.0))?;
     let flags = pod.settings();
-    let servers = parse_servers(flags.get("etcd-servers").map_or("", String::as_str), ',');
+    let servers = parse_servers(flags.get_or("etcd-servers", ""), ',');
     if servers.is_empty() {
         return Ok(None);
     }
@@ -39,29 +36,21 @@ pub(super) fn find(
     let file = |name: &str| flags.get(name).map(|path| pod.host_path(path));
     let ca = file("etcd-cafile");
     let certificates = ca.as_deref().map(|ca| parent(ca).to_string());
-    let is_kubespray = ca
-        .as_deref()
-        .is_some_and(|ca| ca.starts_with(KUBESPRAY_CERTIFICATES));
-    let resources = [CONFIG_DIR]
-        .into_iter()
-        .chain(KUBELET_PATHS)
-        .map(String::from);
+    let platform = match &ca {
+        Some(ca) if ca.starts_with(KUBESPRAY_CERTIFICATES) => Platform::Kubespray,
+        _ => Platform::Systemd,
+    };
+    let resources = [CONFIG_DIR].into_iter().chain(KUBELET_PATHS);
     let member = MemberCandidate {
-        platform: match is_kubespray {
-            true => Platform::Kubespray,
-            false => Platform::Systemd,
-        },
+        platform,
         found_in: vec![API_SERVER_MANIFEST.into()],
         endpoint: endpoint.clone(),
         ca,
-        clients: file("etcd-certfile")
-            .zip(file("etcd-keyfile"))
-            .into_iter()
-            .collect(),
+        clients: Vec::from_iter(file("etcd-certfile").zip(file("etcd-keyfile"))),
         data_dir: files
             .exists(&format!("{DATA_DIR}/member"))
             .then(|| DATA_DIR.into()),
-        resources: resources.chain(certificates).collect(),
+        resources: resources.map(String::from).chain(certificates).collect(),
         api_server: ApiServerConfig::from_manifest(files, API_SERVER_MANIFEST),
         files,
     };

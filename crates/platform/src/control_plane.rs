@@ -234,12 +234,24 @@ impl ControlPlane {
 
     /// Reads `MicroShift`'s control plane, which is a single service. Returns `None` without etcd.
     fn from_microshift(files: &dyn NodeFiles) -> Result<Option<Self>, PlatformError> {
-        let Some(etcd) = microshift::read_etcd(files)? else {
+        let Some((name, data_dir)) = microshift::member_name_and_data_dir(files)? else {
             return Ok(None);
+        };
+        let member = LocalMember {
+            name,
+            peer_urls: microshift::PEER_URL.into(),
+            data_dir,
+            wal_dir: None,
+            version: None,
+            initial_cluster: None,
+            // Not configurable (openshift/microshift: `pkg/config/config.go`).
+            quota_backend_bytes: Some("8589934592".into()),
+            certificate: None,
+            peer_certificate: None,
         };
         let part = ComponentInstance {
             component: Component::Etcd,
-            started_by: ComponentLauncher::Unit(etcd.unit.into()),
+            started_by: ComponentLauncher::Unit(microshift::UNIT.into()),
             // The service's process is not etcd itself.
             command: Vec::new(),
             image: None,
@@ -247,7 +259,7 @@ impl ControlPlane {
         };
         Ok(Some(ControlPlane {
             parts: vec![part],
-            member: LocalMember::from_microshift(etcd),
+            member,
             api_server: None,
         }))
     }
@@ -303,29 +315,10 @@ fn ensure_not_duplicate(
 }
 
 impl LocalMember {
-    fn from_microshift(etcd: microshift::MicroShiftEtcd) -> Self {
-        LocalMember {
-            name: etcd.name,
-            peer_urls: etcd.peer_url.into(),
-            data_dir: etcd.data_dir,
-            wal_dir: None,
-            version: None,
-            initial_cluster: None,
-            // Not configurable (openshift/microshift: `pkg/config/config.go`).
-            quota_backend_bytes: Some("8589934592".into()),
-            certificate: None,
-            peer_certificate: None,
-        }
-    }
-
     /// Applies etcd's defaults. Returns `None` without `data-dir`, whose default depends on the
     /// working directory.
     fn from_settings(settings: &FlagSettings, on_node: &dyn Fn(&str) -> String) -> Option<Self> {
         let path = |name: &str| settings.get(name).map(|path| on_node(path));
-        let or = |name: &str, default: &str| {
-            let value = settings.get(name);
-            value.map_or_else(|| default.to_string(), Clone::clone)
-        };
         let certificate = |prefix: &str| {
             Some(ServerCertificate {
                 file: path(&format!("{prefix}cert-file"))?,
@@ -333,10 +326,11 @@ impl LocalMember {
             })
         };
         let data_dir = path("data-dir")?;
+        let peer_urls = settings.get_or("initial-advertise-peer-urls", "http://localhost:2380");
         let default_wal_dir = format!("{}/member/wal", data_dir.trim_end_matches('/'));
         Some(LocalMember {
-            name: or("name", "default"),
-            peer_urls: or("initial-advertise-peer-urls", "http://localhost:2380"),
+            name: settings.get_or("name", "default").into(),
+            peer_urls: peer_urls.into(),
             wal_dir: path("wal-dir").filter(|dir| *dir != default_wal_dir),
             data_dir,
             version: None,
@@ -360,10 +354,6 @@ impl LocalApiServer {
 
     fn from_settings(settings: &FlagSettings, on_node: &dyn Fn(&str) -> String) -> Self {
         let path = |name: &str| settings.get(name).map(|path| on_node(path));
-        let or = |name: &str, default: &str| {
-            let value = settings.get(name);
-            value.map_or_else(|| default.to_string(), Clone::clone)
-        };
         // The certificate is issued for the advertised address.
         let bound = settings.get("bind-address");
         let bound = bound.filter(|address| !["0.0.0.0", "::"].contains(&address.as_str()));
@@ -375,7 +365,7 @@ impl LocalApiServer {
         }
         let ca_file = path("client-ca-file");
         LocalApiServer {
-            url: format!("https://{host}:{}", or("secure-port", "6443")),
+            url: format!("https://{host}:{}", settings.get_or("secure-port", "6443")),
             // The certificate need not be valid for an address that is not advertised.
             certificate: path("tls-cert-file")
                 .zip(ca_file.clone())
@@ -384,7 +374,7 @@ impl LocalApiServer {
             ca_file,
             client: path("kubelet-client-certificate").zip(path("kubelet-client-key")),
             service_account_key_file: path("service-account-key-file"),
-            etcd_prefix: or("etcd-prefix", "/registry"),
+            etcd_prefix: settings.get_or("etcd-prefix", "/registry").into(),
         }
     }
 }

@@ -69,15 +69,14 @@ pub fn parse(text: &str) -> Vec<(String, String)> {
                     State::Value
                 }
             },
+            State::Value if c == '\\' => {
+                trailing = None;
+                State::Escaped
+            }
             State::Value => {
-                if c == '\\' {
-                    trailing = None;
-                    State::Escaped
-                } else {
-                    trailing = is_space(c).then(|| trailing.unwrap_or(value.len()));
-                    value.push(c);
-                    State::Value
-                }
+                trailing = is_space(c).then(|| trailing.unwrap_or(value.len()));
+                value.push(c);
+                State::Value
             }
             State::Escaped => {
                 if !is_line_end(c) {
@@ -88,13 +87,9 @@ pub fn parse(text: &str) -> Vec<(String, String)> {
             State::SingleQuoted if c == '\'' => State::BeforeValue,
             State::DoubleQuoted if c == '"' => State::BeforeValue,
             State::DoubleQuoted if c == '\\' => State::DoubleQuotedEscaped,
-            State::SingleQuoted => {
+            State::SingleQuoted | State::DoubleQuoted => {
                 value.push(c);
-                State::SingleQuoted
-            }
-            State::DoubleQuoted => {
-                value.push(c);
-                State::DoubleQuoted
+                state
             }
             State::DoubleQuotedEscaped => {
                 match c {
@@ -114,10 +109,7 @@ pub fn parse(text: &str) -> Vec<(String, String)> {
 
 fn add(found: &mut Vec<(String, String)>, key: &str, value: &str, trailing: Option<usize>) {
     let key = key.trim_end_matches(is_space);
-    let starts_well = key
-        .chars()
-        .next()
-        .is_some_and(|c| c.is_ascii_alphabetic() || c == '_');
+    let starts_well = key.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_');
     if starts_well && key.chars().all(|c| c.is_ascii_alphanumeric() || c == '_') {
         let value = trailing.and_then(|end| value.get(..end)).unwrap_or(value);
         found.push((key.to_string(), value.to_string()));

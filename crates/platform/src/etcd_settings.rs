@@ -76,11 +76,10 @@ impl FlagSettings {
     pub(super) fn from_config_file(text: &str) -> Result<Self, InvalidDefinition> {
         let config: ConfigFile = serde_saphyr::from_str(text)
             .map_err(|error| InvalidDefinition(describe_yaml_error(&error)))?;
+        let quota = config.quota_backend_bytes.map(|quota| quota.to_string());
         let mut settings = BTreeMap::new();
         let mut set = |name: &str, value: Option<String>| {
-            if let Some(value) = value {
-                settings.insert(name.to_string(), value);
-            }
+            settings.extend(value.map(|value| (name.to_string(), value)));
         };
         set("name", config.name);
         set("listen-client-urls", config.listen_client_urls);
@@ -95,8 +94,7 @@ impl FlagSettings {
         set("initial-cluster-state", config.initial_cluster_state);
         set("data-dir", config.data_dir);
         set("wal-dir", config.wal_dir);
-        let quota = config.quota_backend_bytes;
-        set("quota-backend-bytes", quota.map(|quota| quota.to_string()));
+        set("quota-backend-bytes", quota);
         for (prefix, security) in [
             ("", config.client_transport_security),
             ("peer-", config.peer_transport_security),
@@ -130,6 +128,10 @@ impl FlagSettings {
         self.0.get(name)
     }
 
+    pub(super) fn get_or<'s>(&'s self, name: &str, default: &'s str) -> &'s str {
+        self.get(name).map_or(default, String::as_str)
+    }
+
     /// Adds the settings of `other` that are not set here.
     pub(super) fn or(mut self, other: FlagSettings) -> Self {
         for (name, value) in other.0 {
@@ -152,21 +154,19 @@ impl FlagSettings {
         let Some(http) = self.get("listen-client-http-urls") else {
             return Vec::new();
         };
-        let urls = self.get("listen-metrics-urls").unwrap_or(http).split(',');
-        urls.map(str::trim)
-            .filter(|url| url.starts_with("http://") || url.starts_with("https://"))
-            .map(String::from)
-            .collect()
+        let urls = self.get("listen-metrics-urls").unwrap_or(http);
+        http_urls(urls, ',').map(String::from).collect()
     }
+}
+
+pub(super) fn http_urls(list: &str, separator: char) -> impl Iterator<Item = &str> {
+    let urls = list.split(separator).map(str::trim);
+    urls.filter(|url| url.starts_with("http://") || url.starts_with("https://"))
 }
 
 /// Returns the loopback URL, or else the first one.
 pub(super) fn local_url(urls: &str) -> Option<String> {
-    let urls: Vec<_> = urls
-        .split(',')
-        .map(str::trim)
-        .filter(|url| url.starts_with("http://") || url.starts_with("https://"))
-        .collect();
+    let urls: Vec<_> = http_urls(urls, ',').collect();
     let loopback = |url: &&&str| {
         ["://127.", "://localhost:", "://[::1]"]
             .iter()

@@ -53,7 +53,6 @@ struct LayoutEntry {
     owner: EtcdFileOwner,
     /// Describes, for messages, the setups in which root does not own the files.
     read_capability_for: &'static str,
-    backups_kind: &'static str,
 }
 
 const fn directory(path: &'static str) -> HostMount {
@@ -81,7 +80,6 @@ const KUBELET: HostMount = HostMount {
 /// Provides the database file. The pod must start even if the data directory is elsewhere.
 const DATA: HostMount = optional("/var/lib/etcd");
 const KUBERNETES: HostMount = directory("/etc/kubernetes");
-const DIRECTORY_OR_CREATE: &str = "DirectoryOrCreate";
 
 /// All layouts, in the order in which messages list them.
 const ENTRIES: [LayoutEntry; 9] = [
@@ -92,7 +90,6 @@ const ENTRIES: [LayoutEntry; 9] = [
         owner: EtcdFileOwner::ByConfiguration,
         read_capability_for: "kubeadm (when installed by kubespray or using the \
          RootlessControlPlane feature gate)",
-        backups_kind: DIRECTORY_OR_CREATE,
     },
     LayoutEntry {
         layout: NodeLayout::OpenShift,
@@ -100,7 +97,6 @@ const ENTRIES: [LayoutEntry; 9] = [
         mounts: &[KUBERNETES, DATA],
         owner: EtcdFileOwner::Root,
         read_capability_for: "",
-        backups_kind: DIRECTORY_OR_CREATE,
     },
     LayoutEntry {
         layout: NodeLayout::Kubespray,
@@ -119,7 +115,6 @@ const ENTRIES: [LayoutEntry; 9] = [
         ],
         owner: EtcdFileOwner::Other,
         read_capability_for: "kubespray with etcd as a systemd service",
-        backups_kind: DIRECTORY_OR_CREATE,
     },
     LayoutEntry {
         layout: NodeLayout::Rancher,
@@ -128,7 +123,6 @@ const ENTRIES: [LayoutEntry; 9] = [
         mounts: &[directory("/etc/rancher"), optional("/var/lib/rancher")],
         owner: EtcdFileOwner::ByConfiguration,
         read_capability_for: "RKE2 with a hardening profile",
-        backups_kind: DIRECTORY_OR_CREATE,
     },
     LayoutEntry {
         layout: NodeLayout::MicroShift,
@@ -139,7 +133,6 @@ const ENTRIES: [LayoutEntry; 9] = [
         ],
         owner: EtcdFileOwner::Root,
         read_capability_for: "",
-        backups_kind: DIRECTORY_OR_CREATE,
     },
     LayoutEntry {
         layout: NodeLayout::Kops,
@@ -147,7 +140,6 @@ const ENTRIES: [LayoutEntry; 9] = [
         mounts: &[KUBERNETES, KUBELET, directory("/srv/kubernetes")],
         owner: EtcdFileOwner::Root,
         read_capability_for: "",
-        backups_kind: DIRECTORY_OR_CREATE,
     },
     LayoutEntry {
         layout: NodeLayout::KopsContainerOs,
@@ -155,7 +147,6 @@ const ENTRIES: [LayoutEntry; 9] = [
         mounts: &[KUBERNETES, KUBELET, directory("/etc/srv/kubernetes")],
         owner: EtcdFileOwner::Root,
         read_capability_for: "",
-        backups_kind: DIRECTORY_OR_CREATE,
     },
     LayoutEntry {
         layout: NodeLayout::K0s,
@@ -167,7 +158,6 @@ const ENTRIES: [LayoutEntry; 9] = [
         }],
         owner: EtcdFileOwner::Other,
         read_capability_for: "k0s",
-        backups_kind: DIRECTORY_OR_CREATE,
     },
     LayoutEntry {
         layout: NodeLayout::Talos,
@@ -177,11 +167,9 @@ const ENTRIES: [LayoutEntry; 9] = [
         mounts: &[optional("/system/secrets/etcd"), DATA],
         owner: EtcdFileOwner::Other,
         read_capability_for: "Talos",
-        backups_kind: "",
     },
 ];
 
-/// No node layout has the given name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct UnknownLayout(String);
@@ -229,7 +217,11 @@ impl NodeLayout {
     /// Returns the hostPath type of the backup volume.
     #[must_use]
     pub fn backup_volume_type(self) -> &'static str {
-        self.entry().backups_kind
+        match self {
+            // The kubelet cannot check the types of host paths on Talos.
+            NodeLayout::Talos => "",
+            _ => "DirectoryOrCreate",
+        }
     }
 
     /// Lists, for messages, the setups in which pods may have the capability to read other users'

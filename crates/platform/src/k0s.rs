@@ -17,7 +17,7 @@ pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<LocatedEtcd>, Platfor
     // `k0s install controller` writes its flags into the unit.
     let unit = SystemdUnit::read(files, "k0scontroller")?;
     let flags = FlagSettings::from_words(&expand_command_line(&unit.command, &[]));
-    let root = flags.get("data-dir").map_or(DATA_DIR, String::as_str);
+    let root = flags.get_or("data-dir", DATA_DIR);
     let pki = format!("{root}/pki");
     if !files.exists(&pki) {
         return Ok(None);

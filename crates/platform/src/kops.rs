@@ -6,23 +6,21 @@
 
 use super::api_server::ApiServerConfig;
 use super::node_files::NodeFiles;
-use super::static_pod::StaticPod;
 use crate::additional_etcds::parse_servers;
 use crate::etcd_settings::local_url;
-use crate::located_etcd::{LocatedEtcd, MemberCandidate, Platform, PlatformError, read_node_file};
+use crate::located_etcd::{LocatedEtcd, MemberCandidate, Platform, PlatformError, read_static_pod};
 
 const MANIFEST: &str = "/etc/kubernetes/manifests/kube-apiserver.manifest";
 /// The last path is used on Google's `ContainerOS` (`nodeup/pkg/model/context.go`).
 const RESOURCES: [&str; 3] = ["/etc/kubernetes", "/srv/kubernetes", "/etc/srv/kubernetes"];
 
 pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<LocatedEtcd>, PlatformError> {
-    let Some(manifest) = read_node_file(files, MANIFEST)? else {
+    let Some(pod) = read_static_pod(files, MANIFEST, "kube-apiserver")? else {
         return Ok(None);
     };
     let incomplete = PlatformError::incomplete(MANIFEST);
-    let pod = StaticPod::parse(&manifest, "kube-apiserver").map_err(|error| incomplete(error.0))?;
     let flags = pod.settings();
-    let servers = flags.get("etcd-servers").map_or("", String::as_str);
+    let servers = flags.get_or("etcd-servers", "");
     let endpoint = local_url(&parse_servers(servers, ',').join(","))
         .ok_or_else(|| incomplete("kube-apiserver's --etcd-servers flag is not set".into()))?;
     let file = |name: &str| flags.get(name).map(|path| pod.host_path(path));
@@ -31,10 +29,7 @@ pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<LocatedEtcd>, Platfor
         found_in: vec![MANIFEST.into()],
         endpoint,
         ca: file("etcd-cafile"),
-        clients: file("etcd-certfile")
-            .zip(file("etcd-keyfile"))
-            .into_iter()
-            .collect(),
+        clients: Vec::from_iter(file("etcd-certfile").zip(file("etcd-keyfile"))),
         data_dir: None,
         resources: RESOURCES.map(String::from).into(),
         api_server: ApiServerConfig::from_manifest(files, MANIFEST),

@@ -4,8 +4,7 @@
 
 use super::api_server::ApiServerConfig;
 use super::node_files::{NodeFiles, parent};
-use super::static_pod::StaticPod;
-use crate::located_etcd::{LocatedEtcd, MemberCandidate, Platform, PlatformError, read_node_file};
+use crate::located_etcd::{LocatedEtcd, MemberCandidate, Platform, PlatformError, read_static_pod};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 
@@ -29,11 +28,10 @@ const KUBESPRAY_PKI: &str = "/etc/kubernetes/ssl";
 const ROOTLESS_FEATURE_GATE: &str = "RootlessControlPlane";
 
 pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<LocatedEtcd>, PlatformError> {
-    let Some(manifest) = read_node_file(files, MANIFEST)? else {
+    let Some(pod) = read_static_pod(files, MANIFEST, "etcd")? else {
         return Ok(None);
     };
     let incomplete = PlatformError::incomplete(MANIFEST);
-    let pod = StaticPod::parse(&manifest, "etcd").map_err(|error| incomplete(error.0))?;
     let settings = pod.settings();
     let endpoint = settings
         .endpoint()
@@ -54,7 +52,9 @@ pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<LocatedEtcd>, Platfor
     let is_elsewhere = !format!("{pki}/").starts_with(&format!("{CONFIG_DIR}/"))
         && ca == format!("{pki}/etcd/ca.crt")
         && files.exists(&format!("{pki}/ca.crt"));
-    let elsewhere = is_elsewhere.then(|| pki.to_string());
+    let mut resources = vec![CONFIG_DIR.to_string()];
+    resources.extend(KUBELET_PATHS.map(String::from));
+    resources.extend(is_elsewhere.then(|| pki.to_string()));
     let member = MemberCandidate {
         platform: Platform::Kubeadm,
         found_in: vec![MANIFEST.into()],
@@ -62,12 +62,7 @@ pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<LocatedEtcd>, Platfor
         clients,
         data_dir: on_node("data-dir"),
         ca: Some(ca),
-        resources: [CONFIG_DIR]
-            .iter()
-            .chain(&KUBELET_PATHS)
-            .map(ToString::to_string)
-            .chain(elsewhere)
-            .collect(),
+        resources,
         api_server: ApiServerConfig::from_manifest(files, API_SERVER_MANIFEST),
         files,
     };

@@ -2,6 +2,7 @@
 
 use super::api_server::{ApiServerConfig, ReferencedFile};
 use super::node_files::{NodeFiles, normalize_path, parent};
+use super::static_pod::StaticPod;
 use crate::additional_etcds::AdditionalEtcd;
 use kubernetes_objects::encryption::{self, EncryptedResources};
 use serde::{Deserialize, Serialize};
@@ -124,11 +125,9 @@ impl LocatedEtcd {
         };
         match encryption::parse(&text) {
             Ok(encryption) => self.encryption = encryption,
-            Err(problem) => {
-                self.missing.push(format!(
-                    "cannot read the encryption key names: {path}: {problem}"
-                ));
-            }
+            Err(problem) => self.missing.push(format!(
+                "cannot read the encryption key names: {path}: {problem}"
+            )),
         }
     }
 
@@ -143,9 +142,10 @@ impl LocatedEtcd {
                      it does not exist, is not a regular file, or is not visible to this \
                      process"
                 );
-                match file.is_system_file() {
-                    true => self.missing.push(problem),
-                    false => self.not_archived.push(problem),
+                if file.is_system_file() {
+                    self.missing.push(problem)
+                } else {
+                    self.not_archived.push(problem)
                 }
                 continue;
             };
@@ -176,7 +176,6 @@ impl LocatedEtcd {
     }
 }
 
-/// An error in detecting etcd from the node's files.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum PlatformError {
@@ -213,6 +212,17 @@ pub(super) fn read_node_file(
     })
 }
 
+/// Reads the container called `name` from a static pod manifest, if the file exists.
+pub(super) fn read_static_pod(
+    files: &dyn NodeFiles,
+    path: &str,
+    name: &str,
+) -> Result<Option<StaticPod>, PlatformError> {
+    let pod = read_node_file(files, path)?.map(|text| StaticPod::parse(&text, name));
+    pod.transpose()
+        .map_err(|error| PlatformError::incomplete(path)(error.0))
+}
+
 /// Builds the error message for a directory that pods mount only with `--node-directory`.
 pub(super) fn not_visible_message(what: &str, dir: &str) -> String {
     let flag = ShellCommand::fragment().option("--node-directory=", dir);
@@ -239,7 +249,6 @@ pub(super) struct MemberCandidate<'f> {
 }
 
 impl MemberCandidate<'_> {
-    /// Builds the error message for a missing CA certificate.
     fn missing_ca_message(&self, ca: &str) -> String {
         let what = format!("the CA certificate {ca}");
         let own = parent(ca);
@@ -269,10 +278,8 @@ impl MemberCandidate<'_> {
             if !files.exists(&ca) {
                 return Err(incomplete(self.missing_ca_message(&ca)));
             }
-            let found = self
-                .clients
-                .iter()
-                .find(|(cert, key)| files.exists(cert) && files.exists(key));
+            let exist = |(cert, key): &&(String, String)| files.exists(cert) && files.exists(key);
+            let found = self.clients.iter().find(exist);
             if found.is_none() && !self.clients.is_empty() {
                 let names: Vec<_> = self.clients.iter().map(|(cert, _)| cert.as_str()).collect();
                 return Err(incomplete(format!(
@@ -284,17 +291,15 @@ impl MemberCandidate<'_> {
             client = found.cloned();
         }
         let (cert, key) = client.unzip();
+        let mut resources = self.resources;
+        resources.retain(|path| files.exists(path));
         let mut found = LocatedEtcd {
             platform: self.platform,
             cacert,
             cert,
             key,
             data_dir: self.data_dir,
-            resources: self
-                .resources
-                .into_iter()
-                .filter(|path| files.exists(path))
-                .collect(),
+            resources,
             ..LocatedEtcd::from_endpoint(self.endpoint, self.found_in)
         };
         found.add_api_server(self.api_server, files);

@@ -50,30 +50,21 @@ pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<LocatedEtcd>, Platfor
     member.resolve().map(Some)
 }
 
-pub(super) struct MicroShiftEtcd {
-    /// The service name, without `.service`. The service starts etcd in `microshift-etcd.scope`,
-    /// which stops with it.
-    pub(super) unit: &'static str,
-    pub(super) name: String,
-    pub(super) peer_url: &'static str,
-    pub(super) data_dir: String,
-}
+/// The service name, without `.service`. The service starts etcd in `microshift-etcd.scope`, which
+/// stops with it.
+pub(super) const UNIT: &str = "microshift";
+pub(super) const PEER_URL: &str = "https://localhost:2380";
 
-pub(super) fn read_etcd(files: &dyn NodeFiles) -> Result<Option<MicroShiftEtcd>, PlatformError> {
+pub(super) fn member_name_and_data_dir(
+    files: &dyn NodeFiles,
+) -> Result<Option<(String, String)>, PlatformError> {
     let data_dir = format!("{DATA_DIR}/etcd");
     if !files.exists(&data_dir) {
         return Ok(None);
     }
     let name = read_node_file(files, &format!("{DATA_DIR}/.nodename"))?.unwrap_or_default();
-    Ok(Some(MicroShiftEtcd {
-        unit: "microshift",
-        name: match name.trim() {
-            "" => "microshift".into(),
-            name => name.into(),
-        },
-        peer_url: "https://localhost:2380",
-        data_dir,
-    }))
+    let name = Some(name.trim()).filter(|name| !name.is_empty());
+    Ok(Some((name.unwrap_or("microshift").into(), data_dir)))
 }
 
 /// The MicroShift version that wrote the data (openshift/microshift:
@@ -92,10 +83,8 @@ pub fn version_tag(text: &str) -> Option<String> {
         Ok(found) => found.version,
         Err(_) => text.trim().to_string(),
     };
-    let is_version = |version: &String| version.starts_with(|c: char| c.is_ascii_digit());
-    Some(version)
-        .filter(is_version)
-        .map(|version| format!("v{version}"))
+    let is_version = version.starts_with(|c: char| c.is_ascii_digit());
+    is_version.then(|| format!("v{version}"))
 }
 
 #[cfg(test)]

@@ -53,9 +53,10 @@ pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<LocatedEtcd>, Platfor
     let certificate = |name: &str| variable(name).map(|path| pod.host_path(path));
     let ca = certificate("ETCDCTL_CACERT")?;
     let data_dir = pod.host_path(variable("ETCD_DATA_DIR")?);
-    let endpoint = match is_in_pod {
-        true => endpoint(&pod),
-        false => endpoint_from_data_dir(files, &data_dir)?,
+    let endpoint = if is_in_pod {
+        endpoint(&pod)
+    } else {
+        endpoint_from_data_dir(files, &data_dir)?
     };
     let member = MemberCandidate {
         platform: Platform::OpenShift,

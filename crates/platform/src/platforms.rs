@@ -208,9 +208,9 @@ pub fn locate_etcd(files: &dyn NodeFiles) -> Result<LocatedEtcd, PlatformError> 
 
 /// Locates the member to back up on a node.
 ///
-/// Unlike [`find`], this also consults the API server's flags, which may be all that a pod can see,
-/// and fails on a node that runs no member. Neither inference is safe after a disaster, when files
-/// may be missing.
+/// Unlike [`locate_etcd`], this also consults the API server's flags, which may be all that a pod
+/// can see, and fails on a node that runs no member. Neither inference is safe after a disaster,
+/// when files may be missing.
 ///
 /// `is_here` returns true if a URL points to this node.
 pub fn locate_member(

@@ -7,9 +7,8 @@
 //! directory. The archive includes the cluster token, because a snapshot is unusable without it.
 
 use super::api_server::ApiServerConfig;
-use super::node_files::describe_yaml_error;
-use super::node_files::{NodeFiles, parent};
-use super::systemd_unit::{SystemdUnit, expand_command_line};
+use super::node_files::{NodeFiles, describe_yaml_error, parent};
+use super::systemd_unit::{SystemdUnit, expand_command_line, last_value};
 use crate::etcd_settings::{FlagSettings, parse_flags};
 use crate::located_etcd::{
     LocatedEtcd, MemberCandidate, Platform, PlatformError, not_visible_message, read_node_file,
@@ -79,7 +78,6 @@ pub struct RancherServer {
     pub environment_files: Vec<String>,
     /// True if the unit sets variables with `Environment=`.
     pub has_own_variables: bool,
-    /// True if the unit exists.
     pub is_installed: bool,
     pub data_dir: String,
     /// The host that etcd advertises to clients, if known.
@@ -184,9 +182,10 @@ pub fn read_server(
         unit,
         has_own_variables: own.has_variables(),
         is_installed: !own.paths.is_empty(),
-        command: match command.is_empty() {
-            true => format!("{name} server"),
-            false => command.into(),
+        command: if command.is_empty() {
+            format!("{name} server")
+        } else {
+            command.into()
         },
         environment_files: own
             .environment_files
@@ -241,7 +240,7 @@ fn find(
     let configured = read_effective_config(files, distribution)?;
     let data_dir = configured
         .data_dir
-        .unwrap_or_else(|| format!("/var/lib/rancher/{name}"));
+        .unwrap_or_else(|| default_data_dir(name));
     let mut found_in = configured.found_in;
     let db = format!("{data_dir}/server/db");
     if !files.exists(&db) {
@@ -279,18 +278,12 @@ fn find(
     };
     let own = || format!("{data_dir}/server/cred/encryption-config.json");
     api_server.encryption.get_or_insert_with(own);
-    let below_server = SERVER_RESOURCES.map(|path| format!("{data_dir}/server/{path}"));
-    let below = distribution
-        .resources
-        .iter()
-        .map(|path| format!("{data_dir}/{path}"));
+    let mut resources = vec![own_dir.clone(), "/etc/rancher/node".into()];
+    resources.extend(SERVER_RESOURCES.map(|path| format!("{data_dir}/server/{path}")));
+    let below = distribution.resources.iter();
+    resources.extend(below.map(|path| format!("{data_dir}/{path}")));
     let is_own = |path: &String| path.starts_with(&format!("{own_dir}/"));
-    let more: Vec<_> = configured
-        .files
-        .into_iter()
-        .filter(|path| !is_own(path))
-        .collect();
-    let etc = [own_dir.clone(), "/etc/rancher/node".into()];
+    resources.extend(configured.files.into_iter().filter(|path| !is_own(path)));
     let member = MemberCandidate {
         platform: distribution.platform,
         found_in,
@@ -303,12 +296,7 @@ fn find(
             .chain(get("cert-file").zip(get("key-file")))
             .collect(),
         data_dir: get("data-dir"),
-        resources: etc
-            .into_iter()
-            .chain(below_server)
-            .chain(below)
-            .chain(more)
-            .collect(),
+        resources,
         api_server,
         files,
     };
@@ -333,7 +321,7 @@ pub(super) fn reject_server_without_etcd(files: &dyn NodeFiles) -> Result<(), Pl
             )));
         }
         let data_dir = configured.data_dir;
-        let data_dir = data_dir.unwrap_or_else(|| format!("/var/lib/rancher/{name}"));
+        let data_dir = data_dir.unwrap_or_else(|| default_data_dir(name));
         if files.exists(&format!("{data_dir}/server")) {
             return Err(PlatformError::NoEtcd(format!(
                 "{name} uses etcd on other nodes ({data_dir}/server/db does not exist)"
@@ -371,10 +359,7 @@ impl ApiServerArgs {
     fn into_args(self) -> Vec<String> {
         match self {
             ApiServerArgs::One(flag) => vec![format!("--{flag}")],
-            ApiServerArgs::More(flags) => flags
-                .into_iter()
-                .flat_map(ApiServerArgs::into_args)
-                .collect(),
+            ApiServerArgs::More(flags) => flags.into_iter().flat_map(Self::into_args).collect(),
             ApiServerArgs::Other(_) => Vec::new(),
         }
     }
@@ -395,56 +380,26 @@ struct EffectiveConfig {
     has_join_variable: bool,
 }
 
-struct ServiceInvocation {
-    /// The unit, its drop-ins and its environment files.
-    paths: Vec<String>,
-    flags: Vec<(String, String)>,
-    variables: Vec<(String, String)>,
-}
-
-impl ServiceInvocation {
-    fn read(files: &dyn NodeFiles, distribution: &Distribution) -> Result<Self, PlatformError> {
-        let mut unit = SystemdUnit::read(files, distribution.unit)?;
-        let variables = unit.variables(files)?;
-        Ok(ServiceInvocation {
-            flags: parse_flags(&expand_command_line(&unit.command, &variables)),
-            paths: unit.paths,
-            variables,
-        })
-    }
-
-    /// Returns the last value given for either name of a flag.
-    fn flag(&self, names: [&str; 2]) -> Option<&str> {
-        let mut flags = self.flags.iter().rev();
-        let (_, value) = flags.find(|(flag, _)| names.contains(&flag.as_str()))?;
-        Some(value.as_str()).filter(|value| !value.is_empty())
-    }
-
-    fn variable(&self, name: &str) -> Option<&str> {
-        let mut variables = self.variables.iter().rev();
-        let (_, value) = variables.find(|(variable, _)| variable == name)?;
-        Some(value.as_str()).filter(|value| !value.is_empty())
-    }
-}
-
 /// Reads the effective settings. Flags override the configuration file, which overrides the
 /// environment.
 fn read_effective_config(
     files: &dyn NodeFiles,
     distribution: &Distribution,
 ) -> Result<EffectiveConfig, PlatformError> {
-    let started = ServiceInvocation::read(files, distribution)?;
+    let mut unit = SystemdUnit::read(files, distribution.unit)?;
+    let variables = unit.variables(files)?;
+    let flags = parse_flags(&expand_command_line(&unit.command, &variables));
     let variable = |name: &str| {
         let name = format!("{}_{name}", distribution.variables);
-        started.variable(&name).map(String::from)
+        last_value(&variables, &[&name]).map(String::from)
     };
-    let config_file = started.flag(["config", "c"]).map(String::from);
+    let config_file = last_value(&flags, &["config", "c"]).map(String::from);
     let config_file = config_file
         .or_else(|| variable("CONFIG_FILE"))
         .unwrap_or_else(|| format!("/etc/rancher/{}/config.yaml", distribution.name));
     let mut found = read_config_files(files, &config_file)?;
-    let in_unit = || started.paths.clone();
-    if let Some(data_dir) = started.flag(["data-dir", "d"]) {
+    let in_unit = || unit.paths.clone();
+    if let Some(data_dir) = last_value(&flags, &["data-dir", "d"]) {
         found.data_dir = Some(data_dir.into());
         found.found_in = in_unit();
     } else if found.data_dir.is_none() {
@@ -454,8 +409,7 @@ fn read_effective_config(
         }
     }
     found.has_join_variable = variable("URL").is_some();
-    let of_api_server = started
-        .flags
+    let of_api_server = flags
         .iter()
         .filter(|(flag, _)| flag == "kube-apiserver-arg");
     found
@@ -465,7 +419,7 @@ fn read_effective_config(
         .data_dir
         .map(|dir| dir.trim_end_matches('/').to_string());
     let parts = format!("{config_file}.d");
-    found.files = started.paths;
+    found.files = unit.paths;
     found.files.extend([config_file, parts]);
     found.files.retain(|path| path.starts_with("/etc/"));
     Ok(found)
@@ -480,13 +434,9 @@ fn read_config_files(
     // Drop-ins are read in name order, and the last one wins.
     let parts = format!("{config_file}.d");
     let is_yaml = |name: &&String| name.ends_with(".yaml") || name.ends_with(".yml");
-    paths.extend(
-        files
-            .list_dir(&parts)
-            .iter()
-            .filter(is_yaml)
-            .map(|name| format!("{parts}/{name}")),
-    );
+    let names = files.list_dir(&parts);
+    let drop_ins = names.iter().filter(is_yaml);
+    paths.extend(drop_ins.map(|name| format!("{parts}/{name}")));
     let mut found = EffectiveConfig::default();
     for path in paths {
         let text = read_node_file(files, &path)?.unwrap_or_default();

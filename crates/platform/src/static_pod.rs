@@ -78,16 +78,15 @@ impl StaticPod {
     pub(super) fn parse(manifest: &str, name: &str) -> Result<Self, InvalidDefinition> {
         let pod: Pod = serde_saphyr::from_str(manifest)
             .map_err(|error| InvalidDefinition(describe_yaml_error(&error)))?;
-        let container = pod
-            .spec
-            .containers
+        let PodSpec {
+            containers,
+            volumes,
+        } = pod.spec;
+        let container = containers
             .into_iter()
             .find(|container| container.name == name)
             .ok_or_else(|| InvalidDefinition(format!("the pod has no container named {name}")))?;
-        Ok(StaticPod {
-            container,
-            volumes: pod.spec.volumes,
-        })
+        Ok(StaticPod { container, volumes })
     }
 
     /// Returns the container's command followed by its arguments.
@@ -115,11 +114,8 @@ impl StaticPod {
 
     /// Returns an environment variable of the container, unless it is unset or empty.
     pub(super) fn variable(&self, name: &str) -> Option<&str> {
-        let variable = self
-            .container
-            .env
-            .iter()
-            .find(|variable| variable.name == name)?;
+        let mut variables = self.container.env.iter();
+        let variable = variables.find(|variable| variable.name == name)?;
         variable.value.as_deref().filter(|value| !value.is_empty())
     }
 
@@ -130,10 +126,7 @@ impl StaticPod {
             .filter(|mount| mount.strip_mount_path(path).is_some())
             .max_by_key(|mount| mount.path.trim_end_matches('/').len());
         let host = mount.and_then(|mount| {
-            let volume = self
-                .volumes
-                .iter()
-                .find(|volume| volume.name == mount.name)?;
+            let volume = self.volumes.iter().find(|one| one.name == mount.name)?;
             let host = volume.host.as_ref()?.path.trim_end_matches('/');
             let part = mount.part.as_deref().filter(|part| !part.is_empty());
             let part = part.map_or_else(String::new, |part| format!("/{part}"));

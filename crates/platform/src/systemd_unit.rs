@@ -175,6 +175,14 @@ fn split_quoted(text: &str) -> Vec<String> {
     words
 }
 
+/// Returns the last value that is assigned to any of `names`, unless it is empty.
+pub(super) fn last_value<'v>(all: &'v [(String, String)], names: &[&str]) -> Option<&'v str> {
+    let (_, value) = all
+        .iter()
+        .rfind(|(name, _)| names.contains(&name.as_str()))?;
+    Some(value.as_str()).filter(|value| !value.is_empty())
+}
+
 fn strip_quotes(word: &str) -> String {
     word.replace(['"', '\'', '\\'], "")
 }
@@ -184,10 +192,6 @@ fn strip_quotes(word: &str) -> String {
 pub(super) fn expand_command_line(command: &str, variables: &[(String, String)]) -> Vec<String> {
     /// A command line that expands beyond this size cannot be real and is ignored.
     const MAX_BYTES: usize = 1 << 17;
-    let value_of = |name: &str| {
-        let set = variables.iter().rev().find(|(key, _)| key == name);
-        set.map_or("", |(_, value)| value.as_str())
-    };
     let mut expanded = String::new();
     for word in strip_quotes(command).split_whitespace() {
         expanded.push(' ');
@@ -201,7 +205,7 @@ pub(super) fn expand_command_line(command: &str, variables: &[(String, String)])
                     after.split_at(end.unwrap_or(after.len()))
                 }
             };
-            expanded.push_str(value_of(name));
+            expanded.push_str(last_value(variables, &[name]).unwrap_or_default());
             rest = after;
             if expanded.len() > MAX_BYTES {
                 return Vec::new();

@@ -9,6 +9,7 @@
 //! backups, whereas the opposite mistake can cost the only backup of a lost cluster.
 
 use crate::retention::rules::{BackupCandidate, RecordedIncarnation};
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// etcd can persist an entry's index just before the revision that it creates
@@ -78,7 +79,7 @@ pub fn assign_incarnations(
     compare: &dyn Fn(&BackupCandidate, &BackupCandidate) -> HistoryComparison,
 ) {
     let mut newest_first: Vec<_> = (0..).zip(candidates.iter()).collect();
-    newest_first.sort_by(|(_, one), (_, other)| other.order().cmp(&one.order()));
+    newest_first.sort_by_key(|&(_, one)| Reverse(one.order()));
     let mut lives: Vec<Incarnation<'_>> = Vec::new();
     let mut found: BTreeMap<usize, Option<usize>> = BTreeMap::new();
     let mut last = 0;
@@ -150,7 +151,7 @@ pub fn incarnation_name(
         }
     }
     let mut lives: Vec<_> = newest.into_iter().collect();
-    lives.sort_by(|(_, one), (_, other)| other.order().cmp(&one.order()));
+    lives.sort_by_key(|&(_, one)| Reverse(one.order()));
     let mut is_unknown = false;
     let own = lives.into_iter().find(|(_, newest)| {
         let has_fallen = newest.member_id == new.member_id && newest.revision > new.revision;

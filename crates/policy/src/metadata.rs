@@ -43,17 +43,12 @@ fn not_backed_up_text(stored: &str) -> &str {
 pub fn is_valid_origin(name: &str) -> bool {
     const MAX_BYTES: usize = 253;
     let is_label = |label: &str| {
-        let ends = [label.bytes().next(), label.bytes().last()];
-        ends.iter()
-            .all(|byte| byte.is_some_and(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit()))
-            && label
-                .bytes()
-                .all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-')
+        let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
+        !label.is_empty() && label.trim_matches('-') == label && label.chars().all(is_allowed)
     };
     name.len() <= MAX_BYTES && name.split('.').all(is_label)
 }
 
-/// The metadata of a backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupMetadata {
     /// The format version.
@@ -222,11 +217,8 @@ impl BackupMetadata {
             }
             None => Ok(record),
             Some(expected) => {
-                let found = std::str::from_utf8(json)
-                    .ok()
-                    .and_then(compute_digest)
-                    .map(|(found, _)| found);
-                let found = found.unwrap_or_default();
+                let digest = std::str::from_utf8(json).ok().and_then(compute_digest);
+                let (found, _) = digest.unwrap_or_default();
                 if found == *expected {
                     return Ok(record);
                 }
@@ -242,16 +234,11 @@ impl BackupMetadata {
 /// Replaces the 64-character checksum in serialized metadata with the correct one.
 #[must_use]
 pub fn with_digest(text: &str) -> String {
-    match compute_digest(text) {
-        Some((digest, place)) => {
-            let (before, rest) = text.split_at(place);
-            format!(
-                "{before}{digest}{}",
-                rest.get(DIGEST_DIGITS..).unwrap_or_default()
-            )
-        }
-        None => text.into(),
+    let mut text = text.to_string();
+    if let Some((digest, place)) = compute_digest(&text) {
+        text.replace_range(place..place + DIGEST_DIGITS, &digest);
     }
+    text
 }
 
 /// Returns the SHA-256 of `text` with its last checksum zeroed, and that checksum's offset.
@@ -333,10 +320,8 @@ impl SnapshotMetadata {
     #[must_use]
     pub fn file_bytes(&self) -> Option<u64> {
         const TRAILER_BYTES: u64 = 32;
-        match self.file_bytes {
-            Some(bytes) => Some(bytes),
-            None => self.size_bytes.checked_add(TRAILER_BYTES),
-        }
+        self.file_bytes
+            .or(self.size_bytes.checked_add(TRAILER_BYTES))
     }
 }
 

@@ -24,12 +24,8 @@ fn try_parse(text: &str, now: &Zoned) -> Option<Timestamp> {
     let lower = text.to_ascii_lowercase();
     let zone = now.time_zone();
     let at = |date: Date, time: Time| {
-        Some(
-            date.to_datetime(time)
-                .to_zoned(zone.clone())
-                .ok()?
-                .timestamp(),
-        )
+        let zoned = date.to_datetime(time).to_zoned(zone.clone());
+        Some(zoned.ok()?.timestamp())
     };
     if lower == "now" {
         return Some(now.timestamp());
@@ -76,9 +72,10 @@ fn try_parse(text: &str, now: &Zoned) -> Option<Timestamp> {
         if text.contains(':')
             && let Ok(time) = text.parse::<Time>()
         {
-            let day = match time <= now.time() {
-                true => now.date(),
-                false => now.date().yesterday().ok()?,
+            let day = if time <= now.time() {
+                now.date()
+            } else {
+                now.date().yesterday().ok()?
             };
             return at(day, time);
         }

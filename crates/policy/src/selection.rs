@@ -64,13 +64,7 @@ pub fn select_latest(
         one.life != best.life
             && (is_missed || is_meant && (is_running || one.keys >= best.keys / 2))
     };
-    let mut newest: BTreeMap<Option<usize>, &BackupCandidate> = BTreeMap::new();
-    for one in with_data().filter(is_possible) {
-        let known = newest.entry(one.life).or_insert(one);
-        if by_revision(one) > by_revision(known) {
-            *known = one;
-        }
-    }
+    let newest = highest_per_incarnation(with_data().filter(is_possible));
     let mut others: Vec<_> = newest.into_values().collect();
     others.sort_by_key(|one| std::cmp::Reverse(one.order()));
     others.truncate(MAX_ALTERNATIVES);
@@ -150,14 +144,8 @@ fn most_complete<'c>(
     meant: &BTreeSet<Option<usize>>,
     mut cluster_uid: impl FnMut(&BackupCandidate) -> Option<String>,
 ) -> Option<&'c BackupCandidate> {
-    let mut newest: BTreeMap<Option<usize>, &BackupCandidate> = BTreeMap::new();
     let is_meant = |one: &&BackupCandidate| one.verified && meant.contains(&one.life);
-    for candidate in candidates.iter().filter(is_meant) {
-        let known = newest.entry(candidate.life).or_insert(candidate);
-        if by_revision(candidate) > by_revision(known) {
-            *known = candidate;
-        }
-    }
+    let newest = highest_per_incarnation(candidates.iter().filter(is_meant));
     let highest = *newest.values().max_by_key(|one| by_revision(one))?;
     let mut others: Vec<_> = newest.into_values().collect();
     // Clocks can be wrong, and sequence numbers of different nodes are not comparable, so require a
@@ -182,13 +170,14 @@ pub fn explain_selection(best: &BackupCandidate, candidates: &[BackupCandidate])
     let Some(last) = last.filter(|last| last.name != best.name) else {
         let all = candidates.iter().map(|one| one.life).collect();
         let larger = with_most_data(best, candidates, &all);
-        let larger = match larger.name == best.name {
-            true => String::new(),
-            false => format!(
+        let larger = if larger.name == best.name {
+            String::new()
+        } else {
+            format!(
                 ". {} has more keys ({} versus {}), but it belongs to a different cluster or was \
                  taken before etcd was reset or restored",
                 larger.name, larger.keys, best.keys
-            ),
+            )
         };
         return format!(
             "the most recent backup is {}, at revision {}{larger}",
@@ -215,6 +204,19 @@ pub fn explain_selection(best: &BackupCandidate, candidates: &[BackupCandidate])
 
 fn by_revision(candidate: &BackupCandidate) -> (i64, u64) {
     (candidate.revision, candidate.sequence)
+}
+
+fn highest_per_incarnation<'c>(
+    candidates: impl Iterator<Item = &'c BackupCandidate>,
+) -> BTreeMap<Option<usize>, &'c BackupCandidate> {
+    let mut highest = BTreeMap::new();
+    for one in candidates {
+        let known = highest.entry(one.life).or_insert(one);
+        if by_revision(one) > by_revision(known) {
+            *known = one;
+        }
+    }
+    highest
 }
 
 #[cfg(test)]

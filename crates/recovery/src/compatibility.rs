@@ -185,7 +185,7 @@ pub fn check_quota_fit(db_bytes: u64, flag: Option<&str>) -> QuotaFit {
              --quota-backend-bytes first"
         ));
     }
-    if policy::quota::thresholds::is_nearly_full(db_bytes, quota) {
+    if policy::quota::usage::is_nearly_full(db_bytes, quota) {
         QuotaFit::NearlyFull(format!(
             "etcd will be close to its quota and may soon reject writes: {sizes}. Increase \
              etcd's --quota-backend-bytes, or defragment etcd soon after the restore"

@@ -1,6 +1,6 @@
 //! Parses the `Backup/default` annotations that choose the storage and the kind of backup server.
 
-use super::InvalidSetting;
+use super::{InvalidSetting, parse_annotation, truncate};
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -90,32 +90,12 @@ impl BackupPlacement {
     pub fn from_annotations(
         annotations: &BTreeMap<String, String>,
     ) -> Result<Self, InvalidSetting> {
-        let of = |key: &str| annotations.get(key).map(String::as_str);
-        let servers = match of(SERVERS) {
-            None | Some("daemon-set") => ServerDeployment::DaemonSet,
-            Some(SIDECAR) => ServerDeployment::Sidecar,
-            Some(other) => {
-                let problem = format!(
-                    "unknown value {:?}: use daemon-set or sidecar",
-                    truncate(other)
-                );
-                return Err(annotation_error(SERVERS)(InvalidSetting(problem)));
-            }
-        };
+        let servers = parse_annotation(annotations, SERVERS, parse_servers)?;
         Ok(BackupPlacement {
-            storage: of(STORAGE)
-                .map(StorageMode::parse)
-                .transpose()
-                .map_err(annotation_error(STORAGE))?,
-            storage_class: of(STORAGE_CLASS)
-                .map(parse_storage_class)
-                .transpose()
-                .map_err(annotation_error(STORAGE_CLASS))?,
-            volume_size: of(VOLUME_SIZE)
-                .map(parse_volume_size)
-                .transpose()
-                .map_err(annotation_error(VOLUME_SIZE))?,
-            servers,
+            storage: parse_annotation(annotations, STORAGE, StorageMode::parse)?,
+            storage_class: parse_annotation(annotations, STORAGE_CLASS, parse_storage_class)?,
+            volume_size: parse_annotation(annotations, VOLUME_SIZE, parse_volume_size)?,
+            servers: servers.unwrap_or_default(),
         })
     }
 }
@@ -128,15 +108,18 @@ pub fn has_server_pods(annotations: &BTreeMap<String, String>) -> bool {
         .is_none_or(|servers| servers != SIDECAR)
 }
 
-fn annotation_error(key: &str) -> impl Fn(InvalidSetting) -> InvalidSetting {
-    move |problem| InvalidSetting(format!("invalid annotation {key}: {problem}"))
+fn parse_servers(text: &str) -> Result<ServerDeployment, InvalidSetting> {
+    match text {
+        "daemon-set" => Ok(ServerDeployment::DaemonSet),
+        SIDECAR => Ok(ServerDeployment::Sidecar),
+        _ => Err(InvalidSetting(format!(
+            "unknown value {:?}: use daemon-set or sidecar",
+            truncate(text)
+        ))),
+    }
 }
 
-fn truncate(text: &str) -> String {
-    text.chars().take(64).collect()
-}
-
-pub fn parse_storage_class(name: &str) -> Result<String, InvalidSetting> {
+fn parse_storage_class(name: &str) -> Result<String, InvalidSetting> {
     if policy::metadata::is_valid_origin(name) {
         return Ok(name.into());
     }
@@ -147,15 +130,8 @@ pub fn parse_storage_class(name: &str) -> Result<String, InvalidSetting> {
 }
 
 /// Validates a volume size: an integer in Mi, Gi or Ti, and at least 100Mi.
-pub fn parse_volume_size(text: &str) -> Result<String, InvalidSetting> {
+fn parse_volume_size(text: &str) -> Result<String, InvalidSetting> {
     const MIN_MIB: u64 = 100;
-    let wrong = || {
-        format!(
-            "{:?} is not a valid volume size: use an integer with the suffix Mi, Gi or Ti, \
-             such as {DEFAULT_VOLUME_SIZE} (minimum {MIN_MIB}Mi)",
-            truncate(text)
-        )
-    };
     let mib = [("Mi", 1), ("Gi", 1 << 10), ("Ti", 1 << 20)]
         .into_iter()
         .find_map(|(unit, mib)| {
@@ -166,7 +142,11 @@ pub fn parse_volume_size(text: &str) -> Result<String, InvalidSetting> {
         });
     match mib {
         Some(mib) if mib >= MIN_MIB => Ok(text.into()),
-        _ => Err(InvalidSetting(wrong())),
+        _ => Err(InvalidSetting(format!(
+            "{:?} is not a valid volume size: use an integer with the suffix Mi, Gi or Ti, \
+             such as {DEFAULT_VOLUME_SIZE} (minimum {MIN_MIB}Mi)",
+            truncate(text)
+        ))),
     }
 }
 

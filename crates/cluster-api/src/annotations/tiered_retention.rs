@@ -1,6 +1,6 @@
 //! Parses the `Backup/default` annotations for tiered retention.
 
-use super::InvalidSetting;
+use super::{InvalidSetting, truncate};
 use policy::retention::tiers::{MAX_PERIODS, TieredRetention};
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ pub fn parse_tiered_retention(
         };
         let number = text.parse().ok().filter(|number| *number <= MAX_PERIODS);
         number.map(Some).ok_or_else(|| {
-            let text: String = text.chars().take(64).collect();
+            let text = truncate(text);
             InvalidSetting(format!(
                 "invalid value {text:?} for annotation {key}: expected an integer from 0 to \
                  {MAX_PERIODS}"

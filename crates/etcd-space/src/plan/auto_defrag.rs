@@ -8,7 +8,7 @@ use super::facts::{ClusterSpace, MemberSpaceStatus, has_reclaimable_space};
 use super::refusal::{ReclaimRefusal, cluster_refusals, predates_patches};
 use super::steps::{PauseEstimate, ReclaimProgress, next_leader};
 use jiff::Timestamp;
-use policy::quota::thresholds::is_nearly_full;
+use policy::quota::usage::is_nearly_full;
 use text::escape::size;
 
 /// etcd's default quota.

@@ -4,7 +4,7 @@ use super::caveats::RKE2_PROBES;
 use super::facts::{AbsenceReason, ClusterSpace, MemberAvailability, MemberSpaceStatus};
 use super::steps::{PauseEstimate, ReclaimProgress, ReclaimStep, remaining_steps};
 use platform::Platform;
-use policy::quota::thresholds::is_full;
+use policy::quota::usage::is_full;
 use text::escape::size;
 use text::shell::ShellCommand;
 

@@ -158,11 +158,8 @@ pub fn install_guard(
 }
 
 fn check_command_limit(cgroup: &Cgroup) -> Result<(), MemoryError> {
-    let commands = cgroup
-        .other_processes()
-        .iter()
-        .filter(|one| one.is_command())
-        .count();
+    let others = cgroup.other_processes();
+    let commands = others.iter().filter(|one| one.is_command()).count();
     if commands >= MAX_COMMANDS {
         return Err(MemoryError::TooManyCommands(commands));
     }
@@ -202,10 +199,8 @@ fn lock_limit_file(cgroup: &Cgroup) -> Result<File, MemoryError> {
 
 fn limit_allocations(cgroup: &Cgroup) -> rustix::io::Result<()> {
     // Other commands are short-lived, so `watch` accounts for them instead.
-    let lasting = cgroup
-        .other_processes()
-        .into_iter()
-        .filter(|one| !one.is_command());
+    let others = cgroup.other_processes();
+    let lasting = others.iter().filter(|one| !one.is_command());
     let used: u64 = lasting.map(|one| one.anonymous_bytes).sum();
     let free = cgroup.limit_bytes.saturating_sub(used).max(RESERVE_BYTES);
     // A failed allocation aborts the process. A core dump would contain secrets and take memory to

@@ -1,7 +1,7 @@
 //! Decodes types that have a custom JSON form (kubernetes/apimachinery: `pkg/apis/meta/v1`,
 //! `pkg/api/resource`, `pkg/util/intstr`, `pkg/runtime`).
 
-use super::ObjectDecodeError;
+use super::error::ObjectDecodeError;
 use etcd_file::wire::{WireValue, first_field, next_field};
 use jiff::Timestamp;
 use serde_json::Value;
@@ -33,10 +33,6 @@ pub(super) fn decode_special(
     })
 }
 
-pub(super) fn is_empty(message: &[u8]) -> bool {
-    message.is_empty()
-}
-
 fn text(message: &[u8], field: u64) -> String {
     String::from_utf8_lossy(first_field(message, field).unwrap_or_default()).into_owned()
 }
@@ -54,7 +50,7 @@ fn number(mut message: &[u8], wanted: u64) -> i64 {
 
 /// Formats a message of seconds and nanoseconds. An unset time has neither field.
 fn time(message: &[u8], precision: i64, format: &str) -> Result<Value, ObjectDecodeError> {
-    if is_empty(message) {
+    if message.is_empty() {
         return Ok(Value::Null);
     }
     let (seconds, nanoseconds) = (number(message, 1), number(message, 2));

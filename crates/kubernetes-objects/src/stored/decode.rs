@@ -1,6 +1,6 @@
 //! Decodes protobuf to the JSON that `kubectl get -o json` shows, using the type table.
 
-use super::ObjectDecodeError;
+use super::error::ObjectDecodeError;
 use super::types::{Field, FieldShape, MessageType, TypeModifier, TypeTable};
 use crate::stored::custom_json::decode_special;
 use base64::Engine;
@@ -133,9 +133,10 @@ impl<'t> Decoder<'t> {
                 ("bytes", false) => Value::Null,
                 _ => self.value(field.shape, of, contents)?,
             };
-            let is_left_out = match is_struct {
-                true => field.omits_zero && concat_parts(contents).is_empty(),
-                false => field.omits_empty && is_zero(&value),
+            let is_left_out = if is_struct {
+                field.omits_zero && concat_parts(contents).is_empty()
+            } else {
+                field.omits_empty && is_zero(&value)
             };
             return Ok((!is_left_out).then_some(value));
         };
@@ -168,8 +169,8 @@ impl<'t> Decoder<'t> {
     ) -> Result<(), ObjectDecodeError> {
         if let ("int", WireValue::Bytes(mut packed)) = (shape.0, content) {
             while !packed.is_empty() {
-                let (number, rest) = varint(packed)
-                    .ok_or_else(|| ObjectDecodeError::Damaged("truncated number".into()))?;
+                let (number, rest) =
+                    varint(packed).ok_or_else(|| ObjectDecodeError::corrupt("truncated number"))?;
                 all.push(number.cast_signed().into());
                 packed = rest;
             }
@@ -209,9 +210,7 @@ impl<'t> Decoder<'t> {
         let mut all = Map::new();
         for entry in entries {
             let WireValue::Bytes(mut entry) = *entry else {
-                return Err(ObjectDecodeError::Damaged(
-                    "a map entry has the wrong type".into(),
-                ));
+                return Err(ObjectDecodeError::corrupt("a map entry has the wrong type"));
             };
             let (mut key, mut value) = (String::new(), Vec::new());
             while !entry.is_empty() {
@@ -230,9 +229,7 @@ impl<'t> Decoder<'t> {
                     self.list_in_message(inner, of, &concat_parts(&value))?
                 }
                 Some(_) => {
-                    return Err(ObjectDecodeError::Damaged(
-                        "unexpected map value type".into(),
-                    ));
+                    return Err(ObjectDecodeError::corrupt("unexpected map value type"));
                 }
             };
             self.path.pop();
@@ -265,9 +262,10 @@ impl<'t> Decoder<'t> {
             name => match decode_special(name, bytes) {
                 Some(value) => value?,
                 None => {
-                    let inner = self.types.resolve(name, of).ok_or_else(|| {
-                        ObjectDecodeError::Damaged("missing type definition".into())
-                    })?;
+                    let inner = self
+                        .types
+                        .resolve(name, of)
+                        .ok_or_else(|| ObjectDecodeError::corrupt("missing type definition"))?;
                     let mut object = Map::new();
                     self.message(inner, &concat_parts(contents), &mut object)?;
                     object.into()

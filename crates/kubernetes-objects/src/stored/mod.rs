@@ -1,61 +1,28 @@
 //! Decodes etcd values into objects as `kubectl get -o json` shows them.
 //!
 //! - `decode`, `types`: protobuf decoding, and the type table that drives it.
-//! - `special`, `crd`: types with a custom JSON form, and CRD version conversion.
+//! - `custom_json`, `crd`: types with a custom JSON form, and CRD version conversion.
 
 mod crd;
 mod custom_json;
 mod decode;
+mod error;
 mod types;
 
 pub use decode::UnknownField;
+pub use error::{EncryptionPrefix, ObjectDecodeError};
 
-use crate::kind::PROTOBUF;
+use crate::kind::{ENCRYPTED, PROTOBUF};
 use decode::Decoder;
-use etcd_file::wire::{InvalidMessage, WireValue, first_field, next_field};
+use etcd_file::wire::{WireValue, first_field, next_field};
 use serde_json::{Map, Value};
 use types::TypeTable;
-
-const ENCRYPTED: &[u8] = b"k8s:enc:";
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct DecodedObject {
     pub object: Value,
     /// Fields from a newer Kubernetes version than the type table covers.
     pub unknown: Vec<UnknownField>,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ObjectDecodeError {
-    #[error("the value is encrypted with {0}")]
-    Encrypted(EncryptionPrefix),
-    #[error("the value is not a Kubernetes object")]
-    Foreign,
-    #[error("the value is corrupt: {0}")]
-    Damaged(String),
-}
-
-impl From<InvalidMessage> for ObjectDecodeError {
-    fn from(error: InvalidMessage) -> Self {
-        ObjectDecodeError::Damaged(error.to_string())
-    }
-}
-
-/// The parsed `k8s:enc:PROVIDER:VERSION:KEY:` prefix of an encrypted value.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct EncryptionPrefix {
-    /// Such as `aescbc`.
-    pub provider: String,
-    /// The name of the key, or of the KMS plugin.
-    pub key: String,
-    /// The offset of the ciphertext in the value.
-    pub start: usize,
-}
-
-impl std::fmt::Display for EncryptionPrefix {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} key {}", self.provider, self.key)
-    }
 }
 
 /// Parses a value's encryption prefix. Returns `None` if the value is not encrypted.
@@ -103,8 +70,7 @@ fn read_json(value: &[u8]) -> Result<DecodedObject, ObjectDecodeError> {
     if !value.starts_with(b"{") {
         return Err(ObjectDecodeError::Foreign);
     }
-    let mut object: Value = serde_json::from_slice(value)
-        .map_err(|error| ObjectDecodeError::Damaged(error.to_string()))?;
+    let mut object: Value = serde_json::from_slice(value).map_err(ObjectDecodeError::corrupt)?;
     if object.get("kind").is_none() || object.get("apiVersion").is_none() {
         return Err(ObjectDecodeError::Foreign);
     }

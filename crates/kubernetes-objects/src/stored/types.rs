@@ -58,6 +58,7 @@ pub(super) struct MessageType<'t> {
     pub(super) fields: Vec<Field<'t>>,
 }
 
+#[derive(Default)]
 pub(super) struct TypeTable<'t> {
     kinds: HashMap<(&'t str, &'t str), &'t str>,
     types: HashMap<&'t str, MessageType<'t>>,
@@ -72,10 +73,7 @@ impl TypeTable<'static> {
 
 impl<'t> TypeTable<'t> {
     fn parse(table: &'t str) -> Self {
-        let mut all = TypeTable {
-            kinds: HashMap::new(),
-            types: HashMap::new(),
-        };
+        let mut all = TypeTable::default();
         let mut current = "";
         for line in table.lines() {
             let words: Vec<_> = line.split(' ').collect();

@@ -8,14 +8,14 @@ use crate::context::{Context, ExtraStatusFields};
 use crate::objects::cron_job::{cron_job, cron_job_name};
 use crate::objects::daemon_set::{daemon_set, daemon_set_name};
 use crate::options::PERIODIC_BACKUP as NAME;
-use cluster_api::annotations::change_log::excluded_key_prefixes;
-use cluster_api::annotations::defragmentation::parse_defrag_window;
 use cluster_api::annotations::placement::{
     BackupPlacement, SERVERS, STORAGE, STORAGE_CLASS, ServerDeployment, VOLUME_SIZE,
 };
-use cluster_api::annotations::snapshot_source::parse_source_annotation;
 use cluster_api::annotations::tiered_retention::{
     KEEP_DAILY, KEEP_HOURLY, parse_tiered_retention, tiered_retention_from_flags,
+};
+use cluster_api::annotations::{
+    excluded_key_prefixes, parse_defrag_window, parse_source_annotation,
 };
 use cluster_api::conditions::{ConditionType, StatusReason};
 use cluster_api::resources::{Backup, DEFAULT_BACKUP};

@@ -30,14 +30,8 @@ const ADVICE: [(&str, &str); 19] = [
         "if these are Helm release Secrets, delete old revisions (keep each release's deployed \
          and most recent revisions) and set Helm's --history-max",
     ),
-    (
-        "jobs",
-        "delete finished Jobs and set ttlSecondsAfterFinished",
-    ),
-    (
-        "batch/jobs",
-        "delete finished Jobs and set ttlSecondsAfterFinished",
-    ),
+    ("jobs", JOBS),
+    ("batch/jobs", JOBS),
     ("pods", NOT_WHILE_FULL),
     ("namespaces", NOT_WHILE_FULL),
     ("persistentvolumeclaims", NOT_WHILE_FULL),
@@ -54,16 +48,15 @@ const KYVERNO: &str =
     "disable Kyverno reporting and delete these reports (they can be regenerated)";
 const EVENTS: &str =
     "delete these Events (they expire anyway); lower the API server's --event-ttl to retain fewer";
+const JOBS: &str = "delete finished Jobs and set ttlSecondsAfterFinished";
 const NOT_WHILE_FULL: &str = "cannot be deleted while etcd is full";
 
 /// Returns cleanup advice for a resource that has filled etcd, if there is any.
 #[must_use]
 pub fn cleanup_advice(resource: &str) -> Option<&'static str> {
     let mut all = ADVICE.iter();
-    let found = all.find(|(begin, _)| match begin.ends_with('/') {
-        true => resource.starts_with(begin),
-        false => resource == *begin,
-    });
+    let found = all
+        .find(|(name, _)| resource == *name || (name.ends_with('/') && resource.starts_with(name)));
     found.map(|(_, advice)| *advice)
 }
 

@@ -1,5 +1,4 @@
 //! Assesses etcd's database size against its quota.
 
 pub mod advice;
-pub mod thresholds;
 pub mod usage;

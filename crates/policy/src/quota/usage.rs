@@ -1,7 +1,6 @@
-//! Describes the quota usage in a backup's metadata for the user.
+//! Decides when etcd counts as nearly full or full, and describes its quota usage for the user.
 
 use super::advice::growth_advice;
-use super::thresholds::is_nearly_full;
 use crate::metadata::{QuotaForecast, QuotaUsage};
 use jiff::Timestamp;
 use text::escape::{one_line, size};
@@ -46,11 +45,7 @@ fn describe_forecast(forecast: &QuotaForecast, now: Timestamp) -> String {
         format!(" written by {}", one_line(name))
     });
     let mut remedy = growth_advice(&forecast.resource).chars();
-    let capital: String = remedy
-        .next()
-        .into_iter()
-        .flat_map(char::to_uppercase)
-        .collect();
+    let capital = remedy.next().unwrap_or_default().to_uppercase();
     format!(
         "etcd is projected to reach its quota {within} and will then reject all writes. \
          Main source of growth: {} {}{writer} (+{} per day). {capital}{}",
@@ -73,9 +68,8 @@ pub fn describe_usage(bytes: u64, space: Option<&QuotaUsage>) -> String {
     let quota = space.and_then(|space| space.quota_bytes);
     let is_smallest = space.is_some_and(|space| space.unknown_quotas == 0);
     let quota = match quota {
-        None => " (quota unknown)".into(),
         Some(u64::MAX) if is_smallest => " (no quota)".into(),
-        Some(u64::MAX) => " (quota unknown)".into(),
+        None | Some(u64::MAX) => " (quota unknown)".into(),
         Some(quota) if is_smallest => format!(" (quota: {})", size(quota)),
         Some(quota) => format!(" (quota: at most {})", size(quota)),
     };
@@ -86,6 +80,20 @@ pub fn describe_usage(bytes: u64, space: Option<&QuotaUsage>) -> String {
         size(bytes),
         left.unwrap_or_default()
     )
+}
+
+/// At this share of the quota, the next writes would raise the NOSPACE alarm again.
+const FULL_PERCENT: u64 = 90;
+/// From this share of its quota, a database is nearly full: backups warn about it, `space` offers
+/// to free space, and a backup server may defragment its member.
+const NEARLY_FULL_PERCENT: u64 = 80;
+
+pub fn is_nearly_full(bytes: u64, quota_bytes: u64) -> bool {
+    u128::from(bytes) * 100 >= u128::from(quota_bytes) * u128::from(NEARLY_FULL_PERCENT)
+}
+
+pub fn is_full(bytes: u64, quota_bytes: u64) -> bool {
+    u128::from(bytes) * 100 >= u128::from(quota_bytes) * u128::from(FULL_PERCENT)
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 //! must not displace it. [`crate::incarnation`] assigns backups to incarnations.
 
 use jiff::Timestamp;
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use text::escape::counted;
 
@@ -31,7 +32,6 @@ const JUST_LOST_DAYS: u64 = 1;
 /// With the default schedule.
 const BACKUPS_PER_DAY: u64 = 288;
 
-/// The limit on how many backups are retained.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RetentionLimit {
     /// Keep this many of the newest backups.
@@ -137,9 +137,14 @@ pub(crate) fn last_per_incarnation(candidates: &[BackupCandidate]) -> Vec<&Backu
     let (unknown, unknown_damaged): (Vec<_>, Vec<_>) =
         unknown.into_iter().partition(|one| one.verified);
     let mut damaged = [damaged, unknown_damaged].concat();
-    damaged.sort_by(|one, other| other.order().cmp(&one.order()));
+    damaged.sort_by_key(|one| Reverse(one.order()));
     damaged.truncate(PREVIOUS_INCARNATIONS);
     proven.chain(damaged).chain(unknown).collect()
+}
+
+fn newest_verified(candidates: &[BackupCandidate]) -> Option<&BackupCandidate> {
+    let verified = candidates.iter().filter(|one| one.verified);
+    verified.max_by_key(|one| one.order())
 }
 
 /// Returns the second-to-last backup of each retained previous incarnation. The last one can become
@@ -148,8 +153,7 @@ fn spare_backups<'c>(
     candidates: &'c [BackupCandidate],
     last: &[&'c BackupCandidate],
 ) -> Vec<&'c BackupCandidate> {
-    let newest = candidates.iter().filter(|one| one.verified);
-    let running = newest.max_by_key(|one| one.order()).map(|one| one.life);
+    let running = newest_verified(candidates).map(|one| one.life);
     let former = last.iter().filter(|one| Some(one.life) != running);
     let before = former.filter_map(|last| {
         let of_life = candidates.iter().filter(|one| {
@@ -169,8 +173,7 @@ pub fn last_of_previous_incarnations(candidates: &[BackupCandidate]) -> Vec<Stri
     for one in &mut all {
         one.held = false;
     }
-    let proven = all.iter().filter(|one| one.verified);
-    let Some(running) = proven.max_by_key(|one| one.order()) else {
+    let Some(running) = newest_verified(&all) else {
         return Vec::new();
     };
     // An empty etcd shares the incarnation of the data that preceded it.
@@ -179,7 +182,7 @@ pub fn last_of_previous_incarnations(candidates: &[BackupCandidate]) -> Vec<Stri
     };
     let mut last = last_per_incarnation(&all);
     last.retain(|one| one.verified && is_former(one));
-    last.sort_by(|one, other| other.order().cmp(&one.order()));
+    last.sort_by_key(|one| Reverse(one.order()));
     last.into_iter().map(|one| one.name.clone()).collect()
 }
 
@@ -188,7 +191,7 @@ pub fn last_of_previous_incarnations(candidates: &[BackupCandidate]) -> Vec<Stri
 fn is_incarnation_expired(last: &BackupCandidate, candidates: &[BackupCandidate]) -> bool {
     let later = candidates.iter().filter(|one| one.order() > last.order());
     let mut later: Vec<_> = later.filter(|one| one.life != last.life).collect();
-    later.sort_by(|one, other| other.order().cmp(&one.order()));
+    later.sort_by_key(|one| Reverse(one.order()));
     let next = later.last().map(|next| match &next.recorded_life {
         Some(life) => life.since,
         None => next.started_at,
@@ -261,7 +264,7 @@ pub fn select_removals(
     last.extend(spare_backups(candidates, &last));
     let mut removed: Vec<(&BackupCandidate, BackupRemoval)> = Vec::new();
     for mut newest_first in origins.into_values() {
-        newest_first.sort_by(|one, other| other.order().cmp(&one.order()));
+        newest_first.sort_by_key(|one| Reverse(one.order()));
         let mut kept: Vec<&str> = Vec::new();
         let mut full = false;
         for candidate in newest_first {
@@ -309,10 +312,7 @@ pub fn select_to_forget(
     let named = candidates.iter().find(|one| one.name == name);
     let named = named.ok_or(ForgetError::Unknown)?;
     let life = named.life.ok_or(ForgetError::Unreadable)?;
-    let newest = candidates.iter().filter(|one| one.verified);
-    let running = newest
-        .max_by_key(|one| one.order())
-        .and_then(|one| one.life);
+    let running = newest_verified(candidates).and_then(|one| one.life);
     if running.is_none_or(|running| running == life) {
         return Err(ForgetError::Running);
     }
@@ -326,7 +326,6 @@ pub fn select_to_forget(
     Ok(of_life.map(|one| removal(one, reason())).collect())
 }
 
-/// The reason that `--forget` was refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ForgetError {
     #[error(
@@ -382,8 +381,7 @@ pub fn removals_for_space(
             candidate.order(),
         )
     });
-    let newest = candidates.iter().filter(|one| one.verified);
-    let running = newest.max_by_key(|one| one.order()).map(|one| one.life);
+    let running = newest_verified(candidates).map(|one| one.life);
     let lost = last.iter().filter(|one| Some(one.life) != running);
     let lost: Vec<_> = lost.copied().collect();
     let mut most_bytes = 0;
@@ -413,13 +411,13 @@ fn protected_sets<'c>(
         return vec![newest.into_iter().collect()];
     };
     let mut running: Vec<_> = proven.filter(|one| one.life == newest.life).collect();
-    running.sort_by(|one, other| other.order().cmp(&one.order()));
+    running.sort_by_key(|one| Reverse(one.order()));
     running.truncate(USUALLY_KEPT);
     let is_former = |one: &&BackupCandidate| one.life != newest.life;
     let former = last.iter().copied().filter(is_former);
     let has_just_ended = |one: &&BackupCandidate| ended_within_days(one, newest, JUST_LOST_DAYS);
     let mut just_lost: Vec<_> = former.filter(has_just_ended).collect();
-    just_lost.sort_by(|one, other| other.order().cmp(&one.order()));
+    just_lost.sort_by_key(|one| Reverse(one.order()));
     // While the current etcd is empty, this is the data that preceded it.
     let with_data = last.first().copied().unwrap_or(newest);
     let mut choices = vec![[&running[..], &just_lost, &[with_data]].concat()];
@@ -454,12 +452,11 @@ fn take_until_freed(
             break;
         }
         let together_bytes = freed_by(names.get(..number).unwrap_or(&names));
-        let reason = match lost.contains(candidate) {
-            true => {
-                "not enough free disk space (this was the last backup taken before etcd was reset \
-                 or restored)"
-            }
-            false => "not enough free disk space",
+        let reason = if lost.contains(candidate) {
+            "not enough free disk space (this was the last backup taken before etcd was reset \
+             or restored)"
+        } else {
+            "not enough free disk space"
         };
         removed.push(BackupRemoval {
             disk_bytes: together_bytes.saturating_sub(freed_bytes),

@@ -14,6 +14,7 @@ use crate::retention::rules::{
     BackupCandidate, BackupRemoval, RetentionLimit, last_per_incarnation, removal,
 };
 use jiff::Timestamp;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 const SECONDS_PER_HOUR: i64 = 3600;
@@ -254,7 +255,7 @@ fn first_per_period(
     mut newest_first: Vec<&BackupCandidate>,
     tiers: RetentionTiers,
 ) -> BTreeSet<&str> {
-    newest_first.sort_by(|one, other| other.order().cmp(&one.order()));
+    newest_first.sort_by_key(|one| Reverse(one.order()));
     let mut wanted = BTreeSet::new();
     for (seconds, number) in [
         (SECONDS_PER_HOUR, tiers.hourly),

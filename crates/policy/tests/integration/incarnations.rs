@@ -275,10 +275,12 @@ impl World {
                 written.rfind(|(_, from)| *from <= last)
             };
             let (one, other) = (newest(&one.name), newest(&other.name));
-            match one.is_some() || other.is_some() {
-                false => HistoryComparison::Gone,
-                true if one == other => HistoryComparison::Same,
-                true => HistoryComparison::Different,
+            if one.is_none() && other.is_none() {
+                HistoryComparison::Gone
+            } else if one == other {
+                HistoryComparison::Same
+            } else {
+                HistoryComparison::Different
             }
         };
         assign_incarnations(&mut self.candidates, &compare);

@@ -155,12 +155,15 @@ fn read_error_never_removes_a_lost_clusters_last_backup() {
     }
     let gone_without = |unreadable: &[&str]| {
         let mut all = all.clone();
-        assign_incarnations(&mut all, &|one, other| match [one, other]
-            .iter()
-            .any(|one| unreadable.contains(&one.name.as_str()))
-        {
-            true => HistoryComparison::Unreadable,
-            false => HistoryComparison::Same,
+        assign_incarnations(&mut all, &|one, other| {
+            if [one, other]
+                .iter()
+                .any(|one| unreadable.contains(&one.name.as_str()))
+            {
+                HistoryComparison::Unreadable
+            } else {
+                HistoryComparison::Same
+            }
         });
         let gone = select_removals(&all, RetentionLimit::Number(3), None, |_| 0);
         gone.into_iter().map(|one| one.name).collect::<Vec<_>>()
@@ -199,13 +202,13 @@ fn corrupt_backup_is_kept_if_it_is_a_lost_clusters_only_one() {
     // The IDs are the same, as after `kubeadm init`; only the data differs or is unreadable.
     let gone_if = |past: HistoryComparison| {
         let mut all = all("running")[1..].to_vec();
-        assign_incarnations(
-            &mut all,
-            &|newer, older| match newer.verified && older.verified {
-                true => HistoryComparison::Same,
-                false => past,
-            },
-        );
+        assign_incarnations(&mut all, &|newer, older| {
+            if newer.verified && older.verified {
+                HistoryComparison::Same
+            } else {
+                past
+            }
+        });
         let gone = select_removals(&all, RetentionLimit::Number(3), None, |_| 0);
         gone.into_iter().map(|one| one.name).collect::<Vec<_>>()
     };

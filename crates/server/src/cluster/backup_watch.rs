@@ -9,10 +9,10 @@ use crate::plan::{BackupPlan, DEFAULT_ORIGIN, ScheduleSettings};
 use crate::state::ServerState;
 use crate::state::inventory::has_passed;
 use crate::supervisor;
-use cluster_api::annotations::change_log::excluded_key_prefixes;
-use cluster_api::annotations::defragmentation::parse_defrag_window;
-use cluster_api::annotations::snapshot_source::parse_source_annotation;
 use cluster_api::annotations::tiered_retention::{KEEP_DAILY, KEEP_HOURLY, parse_tiered_retention};
+use cluster_api::annotations::{
+    excluded_key_prefixes, parse_defrag_window, parse_source_annotation,
+};
 use cluster_api::resources::{BackupSpec, REQUESTED_AT};
 use cluster_api::validation::validate;
 use cluster_client::watch::backup::{BackupChange, WatchedBackup, watch_backup};
