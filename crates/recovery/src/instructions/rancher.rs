@@ -79,12 +79,9 @@ pub fn restore(
 /// address of a healthy server.
 #[must_use]
 pub fn replace_member(server: &RancherServer) -> Vec<Instruction> {
-    let (kubectl, ends) = match server.name {
-        "rke2" => (
-            "/var/lib/rancher/rke2/bin/kubectl --kubeconfig /etc/rancher/rke2/rke2.yaml",
-            ", stop the service and all of its pods",
-        ),
-        _ => ("k3s kubectl", ", stop the service"),
+    let kubectl = match server.name {
+        "rke2" => "/var/lib/rancher/rke2/bin/kubectl --kubeconfig /etc/rancher/rke2/rke2.yaml",
+        _ => "k3s kubectl",
     };
     vec![
         Instruction::new(
@@ -95,12 +92,21 @@ pub fn replace_member(server: &RancherServer) -> Vec<Instruction> {
                 .literal("delete node FAILED-NODE-NAME")
                 .to_string()],
         ),
-        Instruction {
-            text: format!("On this server{ends}:"),
-            ..stop(server)
-        },
+        stop_one(server, "this server"),
         rejoin(server, "this server"),
     ]
+}
+
+/// Returns the step that stops etcd on a single server, which must precede [`rejoin`].
+pub(super) fn stop_one(server: &RancherServer, node: &str) -> Instruction {
+    let pods = match server.name {
+        "rke2" => " and all of its pods",
+        _ => "",
+    };
+    Instruction {
+        text: format!("On {node}, stop the service{pods}:"),
+        ..stop(server)
+    }
 }
 
 fn stop(server: &RancherServer) -> Instruction {

@@ -222,6 +222,7 @@ fn platform_tool_scenarios(
                     ),
                     commands: vec![ShellCommand::new("kubectl delete node").arg(lost).into()],
                 }];
+                steps.push(rancher::stop_one(server, lost));
                 steps.push(rancher::rejoin(server, lost));
                 let token = format!("{}/server/token", server.data_dir);
                 steps.push(Instruction {
@@ -299,6 +300,20 @@ mod tests {
                 steps[1].text.ends_with("and finishing with node1:")
                     || steps[1].text == "Fence node1:"
             );
+        }
+    }
+
+    #[test]
+    fn failed_server_is_stopped_before_its_data_is_moved() {
+        let k3s = ["systemctl stop k3s"];
+        let rke2 = ["systemctl stop rke2-server", "rke2-killall.sh"];
+        for (platform, stop) in [(Platform::K3s, &k3s[..]), (Platform::Rke2, &rke2[..])] {
+            let cases = failure_scenarios(platform, 34, &nodes(3));
+            let case = cases.iter().find(|case| case.title.contains("one server"));
+            let steps = &case.unwrap().steps;
+            assert!(steps[1].text.starts_with("On node3, stop the service"));
+            assert_eq!(steps[1].commands, stop);
+            assert!(steps[2].commands.last().unwrap().starts_with("mv "));
         }
     }
 
