@@ -1,6 +1,6 @@
 //! Writes the control-plane archive and reads it back. A failure here does not fail the backup.
 
-use super::error::{BackupRunError, write_error};
+use super::error::{BackupRunError, Result, write_error};
 use super::read_back;
 use super::space_guard::SpaceGuard;
 use disk::durable_file;
@@ -28,7 +28,7 @@ pub(crate) fn archive_control_plane(
     path: &Path,
     space: &SpaceGuard,
     monitor: &SharedMonitor,
-) -> Result<ArchiveOutcome, BackupRunError> {
+) -> Result<ArchiveOutcome> {
     let mut stopped = false;
     let mut go_on = || {
         stopped |= monitor.advance(0).is_break();

@@ -95,7 +95,6 @@ impl BaseSnapshot {
         self.backup.name()
     }
 
-    /// Reads the backup's `blocks.b3`.
     pub(crate) fn block_hashes(&self) -> io::Result<Vec<u8>> {
         self.backup.block_hashes().map_err(io::Error::other)
     }

@@ -1,7 +1,7 @@
 //! Completes a verified snapshot with its block hashes, its archive and, last, its metadata.
 
 use super::archive::archive_control_plane;
-use super::error::{BackupRunError, write_error};
+use super::error::{BackupRunError, Result, write_error};
 use super::settings::BackupRunSettings;
 use super::source::CapturedSnapshot;
 use super::space_guard::SpaceGuard;
@@ -56,8 +56,7 @@ impl StagingPaths {
         }
     }
 
-    /// Removes the snapshot of a failed attempt.
-    pub(crate) async fn remove_snapshot(&self, disk: &DiskWatchdog) -> Result<(), BackupRunError> {
+    pub(crate) async fn remove_snapshot(&self, disk: &DiskWatchdog) -> Result<()> {
         let path = self.snapshot.clone();
         let clearing = move || match durable_file::remove_file(&path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(write_error(&path)(error)),
@@ -67,7 +66,6 @@ impl StagingPaths {
     }
 }
 
-/// A snapshot with its verification results.
 pub(crate) struct VerifiedSnapshot {
     pub(crate) sequence: u64,
     pub(crate) source: SnapshotSource,
@@ -97,7 +95,7 @@ pub(crate) fn write_hashes_and_archive(
     proven: VerifiedSnapshot,
     now: fn() -> Timestamp,
     monitor: &SharedMonitor,
-) -> Result<BackupMetadata, BackupRunError> {
+) -> Result<BackupMetadata> {
     let VerifiedSnapshot {
         status,
         peers,
@@ -181,10 +179,7 @@ pub(crate) fn write_hashes_and_archive(
 }
 
 /// Writes the metadata, which completes the backup.
-pub(crate) fn write_backup_metadata(
-    files: &StagingPaths,
-    record: &BackupMetadata,
-) -> Result<(), BackupRunError> {
+pub(crate) fn write_backup_metadata(files: &StagingPaths, record: &BackupMetadata) -> Result<()> {
     let path: &Path = &files.record;
     let json = record
         .to_json()

@@ -127,14 +127,16 @@ pub enum BackupRunError {
     Bug,
 }
 
+pub(crate) type Result<T, E = BackupRunError> = std::result::Result<T, E>;
+
 impl BackupRunError {
     /// Returns the error for a backup that was published but is incomplete or not restorable.
     pub(super) fn for_flawed_backup(path: &Path, record: &BackupMetadata) -> Option<Self> {
         let name = path.file_name().unwrap_or_default();
         let name = name.to_string_lossy().into_owned();
         match (record.incomplete.clone(), record.not_restorable.clone()) {
-            (Some(missing), _) => Some(BackupRunError::Incomplete { name, missing }),
-            (None, reason) => reason.map(|reason| BackupRunError::NotRestorable { name, reason }),
+            (Some(missing), _) => Some(Self::Incomplete { name, missing }),
+            (None, reason) => reason.map(|reason| Self::NotRestorable { name, reason }),
         }
     }
 
@@ -144,44 +146,39 @@ impl BackupRunError {
         // The run has already retried an incomplete snapshot.
         matches!(
             self,
-            BackupRunError::Damaged { .. }
-                | BackupRunError::Differs { .. }
-                | BackupRunError::Incomplete { .. }
-                | BackupRunError::NotRestorable { .. }
+            Self::Damaged { .. }
+                | Self::Differs { .. }
+                | Self::Incomplete { .. }
+                | Self::NotRestorable { .. }
         )
     }
 
-    /// Returns the category of the error.
     #[must_use]
     pub fn reason(&self) -> FailureReason {
         match self {
-            BackupRunError::Member(_) | BackupRunError::Defragmentation => FailureReason::Member,
-            BackupRunError::Repository(error) if error.is_disk_full() => {
+            Self::Member(_) | Self::Defragmentation => FailureReason::Member,
+            Self::Repository(error) if error.is_disk_full() => FailureReason::InsufficientSpace,
+            Self::Repository(RepositoryError::Locked { .. }) => FailureReason::Locked,
+            Self::Repository(_) => FailureReason::Repository,
+            Self::Learner { .. } => FailureReason::Learner,
+            Self::Cut { .. } | Self::TooSlow { .. } | Self::Trailer { .. } => FailureReason::Stream,
+            Self::UnusableFile { .. } => FailureReason::File,
+            Self::Damaged { .. } | Self::Differs { .. } | Self::Incomplete { .. } => {
+                FailureReason::Damaged
+            }
+            Self::NotRestorable { .. } => FailureReason::NotRestorable,
+            Self::Behind { .. } => FailureReason::Behind,
+            Self::InsufficientSpace { .. } | Self::SpaceAwaited { .. } => {
                 FailureReason::InsufficientSpace
             }
-            BackupRunError::Repository(RepositoryError::Locked { .. }) => FailureReason::Locked,
-            BackupRunError::Repository(_) => FailureReason::Repository,
-            BackupRunError::Learner { .. } => FailureReason::Learner,
-            BackupRunError::Cut { .. }
-            | BackupRunError::TooSlow { .. }
-            | BackupRunError::Trailer { .. } => FailureReason::Stream,
-            BackupRunError::UnusableFile { .. } => FailureReason::File,
-            BackupRunError::Damaged { .. }
-            | BackupRunError::Differs { .. }
-            | BackupRunError::Incomplete { .. } => FailureReason::Damaged,
-            BackupRunError::NotRestorable { .. } => FailureReason::NotRestorable,
-            BackupRunError::Behind { .. } => FailureReason::Behind,
-            BackupRunError::InsufficientSpace { .. } | BackupRunError::SpaceAwaited { .. } => {
+            Self::DiskCorruption { .. } => FailureReason::DiskCorruption,
+            Self::DiskHangs(_) => FailureReason::DiskHangs,
+            Self::Write { source, .. } if source.kind() == io::ErrorKind::StorageFull => {
                 FailureReason::InsufficientSpace
             }
-            BackupRunError::DiskCorruption { .. } => FailureReason::DiskCorruption,
-            BackupRunError::DiskHangs(_) => FailureReason::DiskHangs,
-            BackupRunError::Write { source, .. } if source.kind() == io::ErrorKind::StorageFull => {
-                FailureReason::InsufficientSpace
-            }
-            BackupRunError::Write { .. } => FailureReason::Write,
-            BackupRunError::Check(_) | BackupRunError::Bug => FailureReason::Check,
-            BackupRunError::Stopped => FailureReason::Stopped,
+            Self::Write { .. } => FailureReason::Write,
+            Self::Check(_) | Self::Bug => FailureReason::Check,
+            Self::Stopped => FailureReason::Stopped,
         }
     }
 }

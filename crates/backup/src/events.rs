@@ -1,7 +1,10 @@
-//! Defines the events that a backup run reports to logs, Kubernetes events and metrics.
+//! Defines and derives the events that a backup run reports to logs, Kubernetes events and metrics.
 
 use jiff::Timestamp;
+use policy::metadata::BackupMetadata;
 use policy::retention::rules::BackupRemoval;
+use repository::directory::{Repository, RepositoryError};
+use repository::prune::PruneOutcome;
 
 /// Explains the retention of backups from before etcd was reset or restored.
 const PREVIOUS_BACKUPS_NOTE: &str = "The last two backups taken before etcd was reset or restored are \
@@ -10,11 +13,11 @@ const PREVIOUS_BACKUPS_NOTE: &str = "The last two backups taken before etcd was 
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BackupRunEvent {
-    /// Files left over from an earlier run were removed.
     Swept(String),
-    /// Files left over from an earlier run cannot be removed.
-    SweepFailed { name: String, problem: String },
-    /// The run is waiting for etcd to finish defragmenting.
+    SweepFailed {
+        name: String,
+        problem: String,
+    },
     Defragmentation,
     /// The base backup is corrupt on disk. The affected pages were rewritten, not shared.
     DamagedBase {
@@ -22,10 +25,15 @@ pub enum BackupRunEvent {
         /// The corrupt byte range.
         problem: String,
     },
-    /// A backup that the new one was compared with is corrupt on disk.
-    Damaged { name: String, problem: String },
+    Damaged {
+        name: String,
+        problem: String,
+    },
     /// A candidate for the base backup is unreadable, so an older one is used.
-    UnreadableBase { name: String, problem: String },
+    UnreadableBase {
+        name: String,
+        problem: String,
+    },
     /// The named backup is too fragmented to be a base, so a full backup is written.
     ManyPieces(String),
     /// The filesystem supports reflinks, but a full backup is written for the given reason.
@@ -34,9 +42,7 @@ pub enum BackupRunEvent {
     Incomplete(String),
     /// A verified backup was removed to free space for this run.
     GivenUp(BackupRemoval),
-    /// Retention removed a backup.
     Removed(BackupRemoval),
-    /// The named backup moved to tiered retention.
     KeptAsHistory(String),
     /// An hourly or daily backup was removed to free space for this run.
     HistoryRemovedForSpace(BackupRemoval),
@@ -48,26 +54,31 @@ pub enum BackupRunEvent {
     PruneFailed(String),
     /// The run could not be recorded in the logbook. Backups are not affected.
     LogbookFailed(String),
-    /// The cluster ID differs from that of the previous backup.
-    ClusterChanged { old_id: String, new_id: String },
-    /// The revision is lower than in the previous backup of the same member.
-    RevisionFell { before: i64, now: i64 },
+    ClusterChanged {
+        old_id: String,
+        new_id: String,
+    },
+    RevisionFell {
+        before: i64,
+        now: i64,
+    },
     /// The IDs are unchanged, but the history does not match the previous backup.
-    OtherData { revision: i64 },
+    OtherData {
+        revision: i64,
+    },
 }
 
 impl BackupRunEvent {
-    /// Returns whether the event needs an administrator's attention.
     #[must_use]
     pub fn is_warning(&self) -> bool {
         !matches!(
             self,
-            BackupRunEvent::Swept(_)
-                | BackupRunEvent::Defragmentation
-                | BackupRunEvent::ManyPieces(_)
-                | BackupRunEvent::Removed(_)
-                | BackupRunEvent::KeptAsHistory(_)
-                | BackupRunEvent::HistoryRemovedForSpace(_)
+            Self::Swept(_)
+                | Self::Defragmentation
+                | Self::ManyPieces(_)
+                | Self::Removed(_)
+                | Self::KeptAsHistory(_)
+                | Self::HistoryRemovedForSpace(_)
         )
     }
 }
@@ -75,90 +86,90 @@ impl BackupRunEvent {
 impl std::fmt::Display for BackupRunEvent {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            BackupRunEvent::Swept(name) => {
+            Self::Swept(name) => {
                 write!(f, "removed {name}, left over from an earlier run")
             }
-            BackupRunEvent::SweepFailed { name, problem } => write!(
+            Self::SweepFailed { name, problem } => write!(
                 f,
                 "cannot remove {name}, left over from an earlier run: {problem}. Remove it \
                  manually; backups are not affected"
             ),
-            BackupRunEvent::Defragmentation => write!(
+            Self::Defragmentation => write!(
                 f,
                 "etcd is defragmenting its database; the backup will start when \
                  defragmentation finishes"
             ),
-            BackupRunEvent::DamagedBase { name, problem } => write!(
+            Self::DamagedBase { name, problem } => write!(
                 f,
                 "backup {name} is corrupt on disk (snapshot offsets {problem}). The new backup is \
                  not affected. Check the disk, and run `etcd-lifeboat verify` on the older \
                  backups"
             ),
-            BackupRunEvent::Damaged { name, problem } => write!(
+            Self::Damaged { name, problem } => write!(
                 f,
                 "backup {name} is corrupt on disk: {problem}. Check the disk, and run \
                  `etcd-lifeboat verify` on the older backups"
             ),
-            BackupRunEvent::UnreadableBase { name, problem } => write!(
+            Self::UnreadableBase { name, problem } => write!(
                 f,
                 "cannot read backup {name}: {problem}. The new backup will not depend on it. \
                  Check the disk, and run `etcd-lifeboat verify` on the unreadable backup"
             ),
-            BackupRunEvent::ManyPieces(name) => write!(
+            Self::ManyPieces(name) => write!(
                 f,
                 "writing a full backup instead of an incremental one: the snapshot in \
                  backup {name} is too fragmented on disk"
             ),
-            BackupRunEvent::SharesNothing(problem) => write!(
+            Self::SharesNothing(problem) => write!(
                 f,
                 "writing a full backup instead of an incremental one: {problem}"
             ),
-            BackupRunEvent::Incomplete(problem) => write!(f, "retrying the backup: {problem}"),
-            BackupRunEvent::GivenUp(BackupRemoval { name, reason, .. }) => {
+            Self::Incomplete(problem) => write!(f, "retrying the backup: {problem}"),
+            Self::GivenUp(BackupRemoval { name, reason, .. }) => {
                 write!(f, "removed backup {name} early: {reason}")
             }
-            BackupRunEvent::Removed(BackupRemoval { name, reason, .. }) => {
+            Self::Removed(BackupRemoval { name, reason, .. }) => {
                 write!(f, "removed backup {name}: {reason}")
             }
-            BackupRunEvent::KeptAsHistory(name) => write!(
+            Self::KeptAsHistory(name) => write!(
                 f,
                 "backup {name} is now retained as an hourly or daily backup"
             ),
-            BackupRunEvent::HistoryRemovedForSpace(BackupRemoval { name, reason, .. }) => {
+            Self::HistoryRemovedForSpace(BackupRemoval { name, reason, .. }) => {
                 write!(
                     f,
                     "removed backup {name} before its retention period expired: {reason}"
                 )
             }
-            BackupRunEvent::ChangesRemovedForSpace(since) => write!(
+            Self::ChangesRemovedForSpace(since) => write!(
                 f,
                 "removed change log entries older than {since} to make room for this backup. This \
                  shortens the recovery window; free up space or use a larger disk"
             ),
-            BackupRunEvent::RemovalFailed(problem) => {
+            Self::RemovalFailed(problem) => {
                 write!(
                     f,
                     "cannot remove an old backup or change log segment to free up space: \
                      {problem}. Trying the next one"
                 )
             }
-            BackupRunEvent::PruneFailed(problem) => write!(
+            Self::PruneFailed(problem) => write!(
                 f,
                 "the backup succeeded, but older backups could not be pruned: {problem}"
             ),
-            BackupRunEvent::LogbookFailed(problem) => f.write_str(problem),
-            BackupRunEvent::ClusterChanged { old_id, new_id } => write!(
+            Self::LogbookFailed(problem) => f.write_str(problem),
+            Self::ClusterChanged { old_id, new_id } => write!(
                 f,
                 "detected a different cluster: the cluster ID changed from {old_id} to \
                  {new_id}. {PREVIOUS_BACKUPS_NOTE}"
             ),
-            BackupRunEvent::RevisionFell { before, now } => write!(
+            Self::RevisionFell { before, now } => write!(
                 f,
                 "the etcd revision on this node dropped from {before} to {now}. Either the data \
                  directory was wiped or older data was restored. For a read-only diagnosis, run \
                  `etcd-lifeboat cluster-restore` with no arguments on this node. {PREVIOUS_BACKUPS_NOTE}"
             ),
-            BackupRunEvent::OtherData { revision } => write!(
+            Self::OtherData { revision } => write!(
                 f,
                 "etcd appears to have been reset or restored. The cluster ID is unchanged, but \
                  the history up to revision {revision} does not match the previous backup. \
@@ -166,4 +177,53 @@ impl std::fmt::Display for BackupRunEvent {
             ),
         }
     }
+}
+
+/// Returns an event if `new` belongs to a different incarnation than the previous verified backup.
+/// A flawed backup never starts an incarnation.
+pub(crate) fn detect_new_incarnation(
+    repository: &Repository,
+    new: &BackupMetadata,
+) -> Option<BackupRunEvent> {
+    if new.source_defect().is_some() {
+        return None;
+    }
+    let mut newest = repository.local_entries().ok()?;
+    newest.retain(|entry| entry.candidate().is_some_and(|one| one.verified));
+    newest.truncate(2);
+    let newest = repository.candidates(&newest, &|| ());
+    let [now, before] = &newest[..] else {
+        return None;
+    };
+    if now.cluster_id != before.cluster_id {
+        return Some(BackupRunEvent::ClusterChanged {
+            old_id: before.cluster_id.clone(),
+            new_id: now.cluster_id.clone(),
+        });
+    }
+    if now.member_id == before.member_id && now.revision < before.revision {
+        return Some(BackupRunEvent::RevisionFell {
+            before: before.revision,
+            now: now.revision,
+        });
+    }
+    let is_other = before.life.is_some() && now.life != before.life;
+    is_other.then_some(BackupRunEvent::OtherData {
+        revision: now.revision,
+    })
+}
+
+pub(crate) fn prune_events(result: Result<PruneOutcome, RepositoryError>) -> Vec<BackupRunEvent> {
+    let pruned = match result {
+        Ok(pruned) => pruned,
+        Err(error) => return vec![BackupRunEvent::PruneFailed(error.to_string())],
+    };
+    let taken_over = pruned
+        .taken_over
+        .into_iter()
+        .map(BackupRunEvent::KeptAsHistory);
+    let removed = pruned.removed.into_iter().map(BackupRunEvent::Removed);
+    let failed = (!pruned.failed.is_empty()).then(|| pruned.failed.join("; "));
+    let failed = failed.map(BackupRunEvent::PruneFailed);
+    taken_over.chain(removed).chain(failed).collect()
 }

@@ -30,7 +30,6 @@ pub mod quota;
 mod read_back;
 mod reclaim;
 mod resource_sizes;
-mod retention_events;
 mod run_state;
 mod runner;
 mod settings;

@@ -1,6 +1,6 @@
 //! Records the outcome of each backup run in the logbook.
 
-use super::error::BackupRunError;
+use super::error::{BackupRunError, Result};
 use super::events::BackupRunEvent;
 use super::runner::{BackupRunner, PublishedBackup};
 use super::settings::BackupRunSettings;
@@ -23,7 +23,7 @@ impl BackupRunner {
         &self,
         settings: &BackupRunSettings,
         keep: RetentionConfig,
-    ) -> Result<PublishedBackup, BackupRunError> {
+    ) -> Result<PublishedBackup> {
         let began_again = Arc::new(Mutex::new(None));
         let (noticed, on_event) = (began_again.clone(), self.on_event.clone());
         let listened = BackupRunner {

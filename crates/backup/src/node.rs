@@ -42,7 +42,6 @@ pub struct NodeOptions {
     pub reserve_bytes: Option<u64>,
 }
 
-/// The reason why this node cannot be backed up.
 #[derive(Debug)]
 pub struct NodeDiscoveryError {
     text: String,
@@ -85,7 +84,6 @@ impl From<PlatformError> for NodeDiscoveryError {
 }
 
 impl NodeOptions {
-    /// Finds the etcd member on this node.
     pub fn find_member(&self) -> Result<LocatedEtcd, NodeDiscoveryError> {
         match &self.endpoints {
             Some(endpoints) => Ok(LocatedEtcd::from_endpoint(

@@ -1,6 +1,6 @@
 //! Reads a file back from disk and compares it with the data that was written.
 
-use super::error::BackupRunError;
+use super::error::{BackupRunError, Result};
 use disk::direct_read::UncachedFile;
 use disk::progress::ProgressMonitor;
 use policy::metadata::ReadBack;
@@ -17,7 +17,7 @@ pub(crate) fn compare(
     path: &Path,
     hashes: &[u8],
     monitor: &dyn ProgressMonitor,
-) -> Result<ReadBack, BackupRunError> {
+) -> Result<ReadBack> {
     compare_blocks(
         path,
         hashes,
@@ -32,7 +32,7 @@ pub(crate) fn compare_blocks(
     hashes: &[u8],
     blocks: &[Range<usize>],
     monitor: &dyn ProgressMonitor,
-) -> Result<ReadBack, BackupRunError> {
+) -> Result<ReadBack> {
     let read_error = |source| BackupRunError::Write {
         path: path.into(),
         source,

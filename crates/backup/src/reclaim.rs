@@ -9,7 +9,7 @@
 //! nothing more if the space does not appear. `syncfs` would make btrfs release it at once, but
 //! would also flush all other dirty pages on a disk that etcd may share.
 
-use super::error::BackupRunError;
+use super::error::{BackupRunError, Result};
 use crate::run_state::{PendingReclaim, PersistentRunState};
 use disk::direct_read::BTRFS_SUPER_MAGIC;
 use disk::progress::SharedMonitor;
@@ -64,11 +64,7 @@ pub(crate) struct SpaceReclaimer<'r> {
 
 impl SpaceReclaimer<'_> {
     /// Removes old backups and changes until `needed_bytes` are free in addition to the reserve.
-    pub(crate) fn ensure_free(
-        &self,
-        needed_bytes: u64,
-        reserve_bytes: u64,
-    ) -> Result<(), BackupRunError> {
+    pub(crate) fn ensure_free(&self, needed_bytes: u64, reserve_bytes: u64) -> Result<()> {
         let wanted_bytes = needed_bytes.saturating_add(reserve_bytes);
         let mut notes = PersistentRunState::load(self.repository);
         let free_bytes = self.free_bytes()?;
@@ -132,7 +128,7 @@ impl SpaceReclaimer<'_> {
         wanted_bytes: u64,
         notes: &mut PersistentRunState,
         stuck: &mut BTreeSet<String>,
-    ) -> Result<bool, BackupRunError> {
+    ) -> Result<bool> {
         for removal in removals {
             if self.monitor.advance(0).is_break() {
                 return Err(BackupRunError::Stopped);
@@ -189,7 +185,7 @@ impl SpaceReclaimer<'_> {
         &self,
         shortage_bytes: u64,
         stuck: &BTreeSet<String>,
-    ) -> Result<Result<Vec<BackupRemoval>, u64>, BackupRunError> {
+    ) -> Result<Result<Vec<BackupRemoval>, u64>> {
         let entries = self.repository.entries()?;
         // Reports progress only. A request to stop is handled before each removal.
         let progress = || {
@@ -220,7 +216,7 @@ impl SpaceReclaimer<'_> {
         changes: &ChangeLog,
         rest_bytes: u64,
         wanted_bytes: u64,
-    ) -> Result<(), BackupRunError> {
+    ) -> Result<()> {
         let free_bytes_before = self.free_bytes()?;
         let deadline = Instant::now() + RECLAIM_TIMEOUT;
         let freed = loop {
@@ -255,7 +251,7 @@ impl SpaceReclaimer<'_> {
         history: &[BackupRemoval],
         wanted_bytes: u64,
         stuck: &mut BTreeSet<String>,
-    ) -> Result<(), BackupRunError> {
+    ) -> Result<()> {
         let free_bytes_before = self.free_bytes()?;
         let mut expected_bytes: u64 = 0;
         for removal in history {
@@ -282,7 +278,7 @@ impl SpaceReclaimer<'_> {
         free_bytes_before: u64,
         expected_bytes: u64,
         wanted_bytes: u64,
-    ) -> Result<(), BackupRunError> {
+    ) -> Result<()> {
         let awaited = PendingReclaim {
             removed,
             at: self.now,
@@ -295,18 +291,18 @@ impl SpaceReclaimer<'_> {
         }
     }
 
-    fn free_bytes(&self) -> Result<u64, BackupRunError> {
+    fn free_bytes(&self) -> Result<u64> {
         Ok(self.repository.space()?.free_bytes)
     }
 
-    fn clear_awaited(&self, notes: &mut PersistentRunState) -> Result<(), BackupRunError> {
+    fn clear_awaited(&self, notes: &mut PersistentRunState) -> Result<()> {
         if notes.awaited.take().is_some() {
             notes.save(self.repository)?;
         }
         Ok(())
     }
 
-    fn wait_for(&self, awaited: &PendingReclaim, wanted_bytes: u64) -> Result<(), BackupRunError> {
+    fn wait_for(&self, awaited: &PendingReclaim, wanted_bytes: u64) -> Result<()> {
         let deadline = Instant::now() + RECLAIM_TIMEOUT;
         loop {
             let free_bytes = self.free_bytes()?;

@@ -1,9 +1,8 @@
 //! Runs the stages of a backup: free space, take the snapshot, verify it, publish it and prune.
 
-use super::error::BackupRunError;
-use super::events::BackupRunEvent;
+use super::error::{BackupRunError, Result};
+use super::events::{BackupRunEvent, detect_new_incarnation, prune_events};
 use super::resource_sizes::ResourceCounter;
-use super::retention_events::{detect_new_incarnation, prune_events};
 use super::settings::BackupRunSettings;
 use super::source::SnapshotProvider;
 use super::source::defragmentation::DefragmentationDetector;
@@ -41,12 +40,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Clone)]
 pub struct PublishedBackup {
-    /// The directory of the backup.
     pub path: PathBuf,
     pub record: BackupMetadata,
 }
 
-/// Takes backups into a repository.
 #[derive(Clone)]
 pub struct BackupRunner {
     pub repository: Repository,
@@ -58,12 +55,6 @@ pub struct BackupRunner {
     /// Receives the progress of a run, and can stop it.
     pub monitor: SharedMonitor,
     pub on_event: Arc<dyn Fn(BackupRunEvent) + Send + Sync>,
-}
-
-/// The locked and swept repository.
-struct PreparedRepository {
-    lock: Arc<LockedRepository>,
-    warnings: Vec<String>,
 }
 
 /// The state that a run gathers before it takes the snapshot.
@@ -80,7 +71,6 @@ struct RunContext {
     took: StepTimings,
 }
 
-/// The inputs of one attempt to take and verify a snapshot.
 #[derive(Clone, Copy)]
 struct SnapshotAttempt<'m> {
     settings: &'m BackupRunSettings,
@@ -91,7 +81,6 @@ struct SnapshotAttempt<'m> {
     space: &'m SpaceGuard,
 }
 
-/// The staging directory of a run.
 struct RunDir {
     staging: StagingDir,
     sequence: u64,
@@ -104,7 +93,7 @@ impl BackupRunner {
         &self,
         settings: &BackupRunSettings,
         keep: RetentionConfig,
-    ) -> Result<PublishedBackup, BackupRunError> {
+    ) -> Result<PublishedBackup> {
         match self.run_once(settings, keep).await {
             Err(error @ BackupRunError::Incomplete { .. }) => {
                 (self.on_event)(BackupRunEvent::Incomplete(error.to_string()));
@@ -118,18 +107,17 @@ impl BackupRunner {
         &self,
         settings: &BackupRunSettings,
         keep: RetentionConfig,
-    ) -> Result<PublishedBackup, BackupRunError> {
+    ) -> Result<PublishedBackup> {
         let defragmentation = DefragmentationDetector::new(settings.data_dir.as_deref());
         self.wait_for_defragmentation(&defragmentation).await?;
         let mut took = StepTimings::default();
         let started_at = (self.now)();
         let this = self.clone();
-        let prepared = self
+        let (lock, repository_warnings) = self
             .disk
             .run("reading the backup directory", move || this.prepare())
             .await??;
-        let mut warnings = settings.warnings.clone();
-        warnings.extend(prepared.warnings);
+        let mut warnings = [settings.warnings.clone(), repository_warnings].concat();
 
         let member = MemberClient::connect(&settings.connection).await?;
         let status = member.status().await?;
@@ -156,7 +144,7 @@ impl BackupRunner {
         took.end("ask");
         let asked = SideQueries::spawn(settings, &status, &peers);
         let begun = RunContext {
-            lock: prepared.lock.clone(),
+            lock: lock.clone(),
             defragmentation,
             member,
             status,
@@ -171,7 +159,7 @@ impl BackupRunner {
         asked
             .add_to_metadata(&mut record, &self.disk, logbook)
             .await;
-        let (this, lock) = (self.clone(), prepared.lock);
+        let this = self.clone();
         let finishing =
             self.disk
                 .run_with_progress("finalizing the backup", &self.monitor, move |monitor| {
@@ -184,7 +172,8 @@ impl BackupRunner {
         }
     }
 
-    fn prepare(&self) -> Result<PreparedRepository, BackupRunError> {
+    /// Locks and sweeps the repository. Returns the lock and the repository's warnings.
+    fn prepare(&self) -> Result<(Arc<LockedRepository>, Vec<String>)> {
         let repository = &self.repository;
         let lock = Arc::new(repository.lock()?);
         let swept = lock.sweep()?;
@@ -195,10 +184,7 @@ impl BackupRunner {
             let problem = error.to_string();
             (self.on_event)(BackupRunEvent::SweepFailed { name, problem });
         }
-        Ok(PreparedRepository {
-            lock,
-            warnings: repository.warnings(),
-        })
+        Ok((lock, repository.warnings()))
     }
 
     /// Frees space and creates the staging directory.
@@ -207,7 +193,7 @@ impl BackupRunner {
         settings: &BackupRunSettings,
         lock: &Arc<LockedRepository>,
         needed_bytes: u64,
-    ) -> Result<RunDir, BackupRunError> {
+    ) -> Result<RunDir> {
         let (this, lock, reserve_bytes) = (self.clone(), lock.clone(), settings.reserve_bytes);
         let making_room = move |monitor: &SharedMonitor| {
             let reserve_bytes = lock.space()?.reserve_bytes(reserve_bytes);
@@ -216,9 +202,10 @@ impl BackupRunner {
                 repository: &lock,
                 monitor,
                 given_up: &|removal| {
-                    (this.on_event)(match removal.is_history {
-                        true => BackupRunEvent::HistoryRemovedForSpace(removal.clone()),
-                        false => BackupRunEvent::GivenUp(removal.clone()),
+                    (this.on_event)(if removal.is_history {
+                        BackupRunEvent::HistoryRemovedForSpace(removal.clone())
+                    } else {
+                        BackupRunEvent::GivenUp(removal.clone())
                     });
                 },
                 shortened: &|since| (this.on_event)(BackupRunEvent::ChangesRemovedForSpace(since)),
@@ -248,7 +235,7 @@ impl BackupRunner {
         &self,
         settings: &BackupRunSettings,
         begun: RunContext,
-    ) -> Result<(StagingDir, StagingPaths, BackupMetadata), BackupRunError> {
+    ) -> Result<(StagingDir, StagingPaths, BackupMetadata)> {
         let all_bytes = needed_bytes(begun.status.db_bytes);
         let base = self.find_base(settings, &begun, all_bytes).await?;
         let mut needed_bytes = match base {
@@ -290,7 +277,7 @@ impl BackupRunner {
         }
     }
 
-    async fn free_bytes(&self) -> Result<u64, BackupRunError> {
+    async fn free_bytes(&self) -> Result<u64> {
         let repository = self.repository.clone();
         let asking = move || repository.space().map(|space| space.free_bytes);
         Ok(self.disk.run("checking free space", asking).await??)
@@ -298,15 +285,21 @@ impl BackupRunner {
 
     /// Waits for the filesystem to release the space of a discarded attempt. Space that is still
     /// missing after the timeout is assumed to be in use by others.
-    async fn wait_until_free(&self, free_bytes: u64) -> Result<(), BackupRunError> {
+    async fn wait_until_free(&self, free_bytes: u64) -> Result<()> {
         let enough = free_bytes / 100 * 95;
         let deadline = Instant::now() + RECLAIM_TIMEOUT;
         while self.free_bytes().await? < enough && Instant::now() < deadline {
-            if self.monitor.advance(0).is_break() {
-                return Err(BackupRunError::Stopped);
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            self.pause().await?;
         }
+        Ok(())
+    }
+
+    /// Sleeps between two polls, unless the run has been stopped.
+    async fn pause(&self) -> Result<()> {
+        if self.monitor.advance(0).is_break() {
+            return Err(BackupRunError::Stopped);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
         Ok(())
     }
 
@@ -326,7 +319,7 @@ impl BackupRunner {
         place: RunDir,
         files: StagingPaths,
         proven: VerifiedSnapshot,
-    ) -> Result<(StagingDir, StagingPaths, BackupMetadata), BackupRunError> {
+    ) -> Result<(StagingDir, StagingPaths, BackupMetadata)> {
         let (settings, others) = (settings.clone(), files.clone());
         let (space, now) = (place.space.clone(), self.now);
         drop(begun);
@@ -340,10 +333,7 @@ impl BackupRunner {
                 },
             )
             .await;
-        match written
-            .map_err(BackupRunError::from)
-            .and_then(|record| record)
-        {
+        match written.unwrap_or_else(|hang| Err(hang.into())) {
             Ok(record) => Ok((place.staging, files, record)),
             Err(error) => {
                 self.discard(place.staging).await;
@@ -353,10 +343,7 @@ impl BackupRunner {
     }
 
     /// Takes and verifies a snapshot, retrying after any defragmentation that interrupts it.
-    async fn snapshot_with_retry(
-        &self,
-        place: &SnapshotAttempt<'_>,
-    ) -> Result<VerifiedSnapshot, BackupRunError> {
+    async fn snapshot_with_retry(&self, place: &SnapshotAttempt<'_>) -> Result<VerifiedSnapshot> {
         let defragmentation = &place.begun.defragmentation;
         loop {
             let proven = self.snapshot_from_configured_source(place).await;
@@ -376,7 +363,7 @@ impl BackupRunner {
     async fn snapshot_from_configured_source(
         &self,
         place: &SnapshotAttempt<'_>,
-    ) -> Result<VerifiedSnapshot, BackupRunError> {
+    ) -> Result<VerifiedSnapshot> {
         const REQUESTED: &str = "set by --source or by the annotation";
         let reason = match place.settings.source {
             None => "the default",
@@ -395,7 +382,7 @@ impl BackupRunner {
         settings: &BackupRunSettings,
         begun: &RunContext,
         all_bytes: u64,
-    ) -> Result<Option<Arc<BaseSnapshot>>, BackupRunError> {
+    ) -> Result<Option<Arc<BaseSnapshot>>> {
         let (status, this) = (begun.status.clone(), self.clone());
         let reserve_bytes = settings.reserve_bytes;
         let finding = move || {
@@ -422,7 +409,7 @@ impl BackupRunner {
         &self,
         place: &SnapshotAttempt<'_>,
         reason: String,
-    ) -> Result<VerifiedSnapshot, BackupRunError> {
+    ) -> Result<VerifiedSnapshot> {
         let source = StreamSource {
             member: &place.begun.member,
             expected_bytes: place.begun.status.db_bytes,
@@ -436,16 +423,13 @@ impl BackupRunner {
     async fn wait_for_defragmentation(
         &self,
         defragmentation: &DefragmentationDetector,
-    ) -> Result<(), BackupRunError> {
+    ) -> Result<()> {
         let mut is_reported = false;
         while defragmentation.is_running().await {
             if !std::mem::replace(&mut is_reported, true) {
                 (self.on_event)(BackupRunEvent::Defragmentation);
             }
-            if self.monitor.advance(0).is_break() {
-                return Err(BackupRunError::Stopped);
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            self.pause().await?;
         }
         Ok(())
     }
@@ -454,7 +438,7 @@ impl BackupRunner {
         &self,
         place: &SnapshotAttempt<'_>,
         reason: &str,
-    ) -> Result<VerifiedSnapshot, BackupRunError> {
+    ) -> Result<VerifiedSnapshot> {
         let data_dir = place.settings.data_dir.as_ref();
         let data_dir = data_dir.ok_or_else(|| BackupRunError::UnusableFile {
             db: DB_FILE.into(),
@@ -470,13 +454,12 @@ impl BackupRunner {
         self.take_and_verify(place, &source, reason.into()).await
     }
 
-    /// Takes a snapshot from `source` and verifies it.
     async fn take_and_verify<S: SnapshotProvider>(
         &self,
         place: &SnapshotAttempt<'_>,
         source: &S,
         source_reason: String,
-    ) -> Result<VerifiedSnapshot, BackupRunError> {
+    ) -> Result<VerifiedSnapshot> {
         let SnapshotAttempt {
             settings,
             begun,
@@ -602,7 +585,7 @@ impl BackupRunner {
         lock: &LockedRepository,
         keep: RetentionConfig,
         monitor: &SharedMonitor,
-    ) -> Result<PublishedBackup, BackupRunError> {
+    ) -> Result<PublishedBackup> {
         let progress = || {
             let _ = monitor.advance(0);
         };

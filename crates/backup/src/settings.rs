@@ -23,7 +23,6 @@ pub struct BackupRunSettings {
     pub not_backed_up: Vec<String>,
     /// A root directory and the control-plane paths below it to archive. `None` skips the archive.
     pub resources: Option<(PathBuf, Vec<PathBuf>)>,
-    /// Warnings about the node, for the metadata.
     pub warnings: Vec<String>,
     /// Control-plane files that cannot be archived, and why.
     pub archive_missing: Vec<String>,

@@ -39,7 +39,6 @@ impl SideQueries {
         }
     }
 
-    /// Waits for the results and adds them to the backup's metadata.
     pub(super) async fn add_to_metadata(
         self,
         record: &mut BackupMetadata,

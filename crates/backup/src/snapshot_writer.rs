@@ -8,7 +8,7 @@
 //! A hole is punched before a changed page is written. On XFS, 60 backups with 23 MiB of changes
 //! took 30 MiB this way, and 730 MiB without holes.
 
-use super::error::{BackupRunError, write_error};
+use super::error::{Result, write_error};
 use super::space_guard::{SPACE_CHECK_BYTES, SpaceGuard};
 use crate::base_snapshot::{BaseSnapshot, may_support_reflinks};
 use crate::reclaim::hashes_and_archive_bytes;
@@ -57,7 +57,6 @@ struct ClonedBase {
     damage: Option<String>,
 }
 
-/// A snapshot file that has been written and synced.
 pub(crate) struct WrittenSnapshot {
     pub(crate) file_bytes: u64,
     /// The contents of `blocks.b3`.
@@ -84,7 +83,7 @@ impl SnapshotWriter {
         expected_bytes: u64,
         base: Option<Arc<BaseSnapshot>>,
         space: SpaceGuard,
-    ) -> Result<Self, BackupRunError> {
+    ) -> Result<Self> {
         let file = durable_file::create(path).map_err(write_error(path))?;
         let mut cloned = None;
         let mut not_cloned = None;
@@ -137,7 +136,7 @@ impl SnapshotWriter {
         })
     }
 
-    pub(crate) fn write(&mut self, mut bytes: &[u8]) -> Result<(), BackupRunError> {
+    pub(crate) fn write(&mut self, mut bytes: &[u8]) -> Result<()> {
         while !bytes.is_empty() {
             // Full chunks bypass the buffer.
             if self.piece.is_empty()
@@ -158,8 +157,7 @@ impl SnapshotWriter {
         Ok(())
     }
 
-    /// Writes the remaining data and syncs the file.
-    pub(crate) fn finish(mut self) -> Result<WrittenSnapshot, BackupRunError> {
+    pub(crate) fn finish(mut self) -> Result<WrittenSnapshot> {
         if !self.piece.is_empty() {
             self.flush_chunk()?;
         }
@@ -184,7 +182,7 @@ impl SnapshotWriter {
         })
     }
 
-    fn flush_chunk(&mut self) -> Result<(), BackupRunError> {
+    fn flush_chunk(&mut self) -> Result<()> {
         let mut piece = std::mem::take(&mut self.piece);
         self.write_chunk(&piece)?;
         piece.clear();
@@ -192,7 +190,7 @@ impl SnapshotWriter {
         Ok(())
     }
 
-    fn write_chunk(&mut self, piece: &[u8]) -> Result<(), BackupRunError> {
+    fn write_chunk(&mut self, piece: &[u8]) -> Result<()> {
         let old = match &mut self.cloned {
             Some(cloned) => cloned.read(&self.file, self.at, piece.len()),
             None => &[],

@@ -1,6 +1,6 @@
 //! Protects the free space reserve while a backup is written.
 
-use super::error::BackupRunError;
+use super::error::{BackupRunError, Result};
 use repository::directory::Repository;
 
 /// The number of bytes between two free space checks.
@@ -13,12 +13,12 @@ pub(crate) struct SpaceGuard {
 }
 
 impl SpaceGuard {
-    pub(crate) fn check(&self) -> Result<(), BackupRunError> {
+    pub(crate) fn check(&self) -> Result<()> {
         self.check_for(0)
     }
 
     /// Fails if writing `needed_bytes` would use up part of the reserve.
-    pub(crate) fn check_for(&self, needed_bytes: u64) -> Result<(), BackupRunError> {
+    pub(crate) fn check_for(&self, needed_bytes: u64) -> Result<()> {
         let free_bytes = self.repository.space()?.free_bytes;
         if free_bytes < self.reserve_bytes.saturating_add(needed_bytes) {
             return Err(BackupRunError::InsufficientSpace {

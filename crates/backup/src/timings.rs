@@ -20,12 +20,7 @@ impl Default for StepTimings {
 
 impl StepTimings {
     pub(super) fn end(&mut self, step: &str) {
-        let took_ms = self
-            .since
-            .elapsed()
-            .as_millis()
-            .try_into()
-            .unwrap_or(u64::MAX);
+        let took_ms = u64::try_from(self.since.elapsed().as_millis()).unwrap_or(u64::MAX);
         self.took_ms.insert(step.into(), took_ms);
         self.since = Instant::now();
     }

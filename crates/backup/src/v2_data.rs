@@ -48,9 +48,10 @@ fn raft_snapshot_has_v2_data(dir: &Path) -> bool {
     snapshots.sort();
     let has_data = snapshots.iter().rev().find_map(|path| {
         let is_large = path.metadata().is_ok_and(|file| file.len() > MAX_BYTES);
-        match is_large {
-            true => Some(true),
-            false => has_v2_data(&read_small(path, MAX_BYTES).ok()?),
+        if is_large {
+            Some(true)
+        } else {
+            has_v2_data(&read_small(path, MAX_BYTES).ok()?)
         }
     });
     has_data.unwrap_or(false)

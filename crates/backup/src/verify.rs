@@ -7,7 +7,7 @@
 //! and the key and record counts in the metadata need every record. Per GiB, the checks take 0.4 s
 //! of CPU time and the SHA-256 trailer takes 0.9 s.
 
-use super::error::{BackupRunError, write_error};
+use super::error::{BackupRunError, Result, write_error};
 use super::read_back;
 use super::snapshot_writer::WrittenSnapshot;
 use crate::run_state::PersistentRunState;
@@ -52,7 +52,7 @@ pub(crate) fn read_back_and_check(
     data_bytes: u64,
     written: &WrittenSnapshot,
     monitor: &SharedMonitor,
-) -> Result<SnapshotCheckOutcome, BackupRunError> {
+) -> Result<SnapshotCheckOutcome> {
     let read_back =
         read_back::compare_blocks(path, &written.blocks, &written.written_blocks, &**monitor)?;
     let proven = check_content(path, data_bytes, monitor);
@@ -82,7 +82,7 @@ fn check_content(
     path: &Path,
     data_bytes: u64,
     monitor: &SharedMonitor,
-) -> Result<(ContentSummary, Option<String>), BackupRunError> {
+) -> Result<(ContentSummary, Option<String>)> {
     monitor.step("verify", data_bytes);
     let file = open(path)?;
     let data = FilePrefix::new(&file, data_bytes);
@@ -133,8 +133,7 @@ fn scratch_beside(path: &Path) -> impl Fn() -> io::Result<Box<dyn Scratch>> {
     move || scratch_file::create_with_fallback_dir(dir)
 }
 
-/// Opens a snapshot for random access.
-fn open(path: &Path) -> Result<File, BackupRunError> {
+fn open(path: &Path) -> Result<File> {
     let file = File::open(path).map_err(write_error(path))?;
     // Readahead does not help a tree walk, and etcd may be waiting for the same disk.
     let _ = rustix::fs::fadvise(&file, 0, None, Advice::Random);
@@ -153,12 +152,11 @@ fn member_key(status: &MemberStatus) -> String {
     format!("{:x}/{:x}", status.cluster_id, status.member_id)
 }
 
-/// Returns when the member was last asked for its HashKV.
 fn last_compared(
     repository: &Repository,
     status: &MemberStatus,
     now: Timestamp,
-) -> Result<Option<Timestamp>, BackupRunError> {
+) -> Result<Option<Timestamp>> {
     let key = member_key(status);
     let noted = PersistentRunState::load(repository)
         .compared
@@ -214,7 +212,7 @@ pub(crate) struct HashCheckOutcome {
 
 impl DailyHashCheck<'_> {
     /// Compares HashKV with the member's, if that is due.
-    pub(crate) async fn run(&self) -> Result<HashCheckOutcome, BackupRunError> {
+    pub(crate) async fn run(&self) -> Result<HashCheckOutcome> {
         let (repository, status, now) = (self.repository.clone(), self.status.clone(), self.now);
         let reading = move || last_compared(&repository, &status, now);
         let last = self.disk.run("reading .notes.json", reading).await??;

@@ -14,10 +14,8 @@ use etcd_client::MemberClient;
 use jiff::Timestamp;
 use repository::directory::FilesystemSpace;
 
-/// The outcome of one automatic defragmentation check.
 #[derive(Debug)]
 pub enum AutoDefragOutcome {
-    /// The member does not need defragmentation.
     NothingToDo,
     /// It is another member's slot, a backup is running, or there is a transient obstacle.
     NotNow,

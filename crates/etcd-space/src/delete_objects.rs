@@ -22,7 +22,6 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// A busy API server rejects some requests.
 const MAX_ATTEMPTS: usize = 4;
 const RETRY_DELAY: Duration = Duration::from_secs(2);
-/// The maximum number of distinct failure reasons to report.
 const MAX_REASONS: usize = 5;
 /// A list must restart when its continue token expires, which takes a few minutes.
 const MAX_LIST_RESTARTS: usize = 100;
@@ -68,31 +67,29 @@ pub enum BulkDeleteEvent {
 impl fmt::Display for BulkDeleteEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            BulkDeleteEvent::Counting(kind) => write!(f, "counting {kind}"),
-            BulkDeleteEvent::NoSuchKind(kind) => write!(f, "the API server does not serve {kind}"),
-            BulkDeleteEvent::Progress {
+            Self::Counting(kind) => write!(f, "counting {kind}"),
+            Self::NoSuchKind(kind) => write!(f, "the API server does not serve {kind}"),
+            Self::Progress {
                 kind,
                 deleted,
                 total,
             } => write!(f, "deleted {deleted} of {total} {kind}"),
-            BulkDeleteEvent::Deleted { kind, deleted } => write!(f, "deleted {deleted} {kind}"),
-            BulkDeleteEvent::SkippedNewer(kind) => write!(
+            Self::Deleted { kind, deleted } => write!(f, "deleted {deleted} {kind}"),
+            Self::SkippedNewer(kind) => write!(
                 f,
                 "skipped recently created or modified {kind}, because the backup may not contain \
                  them"
             ),
-            BulkDeleteEvent::SomeFailed { kind, reasons } => {
+            Self::SomeFailed { kind, reasons } => {
                 write!(f, "some {kind} could not be deleted: {reasons}")
             }
         }
     }
 }
 
-/// The objects of one resource type that were counted for deletion.
 pub struct DeletionCandidates {
     pub deletion: DeletableResource,
     resource: ApiResource,
-    /// The number of deletable objects.
     pub objects: u64,
     /// The number of objects with finalizers, which cannot be removed while etcd is full.
     pub held: u64,
@@ -294,9 +291,10 @@ impl BulkDeleteOutcome {
         // Strip the object's name so that identical reasons are grouped.
         let reason = message.replace(&format!("\"{name}\" "), "");
         let is_known = self.failed.contains_key(&reason);
-        let reason = match is_known || self.failed.len() < MAX_REASONS {
-            true => reason,
-            false => "other reasons".into(),
+        let reason = if is_known || self.failed.len() < MAX_REASONS {
+            reason
+        } else {
+            "other reasons".into()
         };
         *self.failed.entry(reason).or_default() += 1;
     }

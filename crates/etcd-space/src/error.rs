@@ -25,14 +25,12 @@ fn lines(refusals: &[ReclaimRefusal]) -> String {
     lines.join("\n  also: ")
 }
 
-/// Creates an error from a format string.
 macro_rules! problem {
     ($($text:tt)*) => {
         recovery::RecoveryError::InTheWay(format!($($text)*))
     };
 }
 
-/// Returns early with a formatted error.
 macro_rules! bail {
     ($($text:tt)*) => {
         return Err($crate::error::problem!($($text)*).into())

@@ -203,7 +203,6 @@ fn classify_loopback_only(
     }
 }
 
-/// The reason why a member's status is unavailable.
 struct MemberUnavailable {
     problem: String,
     absence: AbsenceReason,
@@ -222,9 +221,10 @@ impl From<MemberError> for MemberUnavailable {
     fn from(error: MemberError) -> Self {
         MemberUnavailable {
             problem: error.to_string(),
-            absence: match error.is_refused_connection() {
-                true => AbsenceReason::Down,
-                false => AbsenceReason::Silent,
+            absence: if error.is_refused_connection() {
+                AbsenceReason::Down
+            } else {
+                AbsenceReason::Silent
             },
         }
     }
@@ -298,7 +298,6 @@ async fn fetch_member_status(
     })
 }
 
-/// Returns the free space on the local member's data disk.
 fn free_disk_bytes(place: &SpaceTarget) -> Option<u64> {
     let stat = rustix::fs::statvfs(place.run.data_dir.as_ref()?).ok()?;
     Some(stat.f_bavail.saturating_mul(stat.f_frsize))

@@ -20,19 +20,19 @@ pub struct DefragOutcome {
 pub(super) async fn defragment_member(member: &MemberClient, name: &str) -> Result<DefragOutcome> {
     let before = member.status().await?;
     let since = Instant::now();
-    member
-        .defragment()
-        .await
-        .map_err(|error| match error.is_full_disk() {
-            true => problem!(
+    member.defragment().await.map_err(|error| {
+        if error.is_full_disk() {
+            problem!(
                 "cannot defragment {name} because its disk is full: {error}. Free up space on \
              that disk, restart the member, and try again"
-            ),
-            false => error_context(format!(
+            )
+        } else {
+            error_context(format!(
                 "defragmentation of {name} did not complete (check the member with \
                  `etcd-lifeboat space` before retrying)"
-            ))(error),
-        })?;
+            ))(error)
+        }
+    })?;
     let took = since.elapsed();
     let after = member.status().await?;
     Ok(DefragOutcome {

@@ -28,10 +28,8 @@ const CHANGE_LOG_TIMEOUT: Duration = Duration::from_secs(15);
 /// Interval between progress messages while watching for a new alarm.
 const REPORT_INTERVAL: Duration = Duration::from_secs(15);
 const MAX_LEADER_TRANSFERS: u32 = 5;
-/// The number of retries for steps interrupted by a member restart.
 const MAX_RETRIES: u32 = 5;
 
-/// The user's options for freeing space.
 #[derive(Debug, Clone, Copy)]
 pub struct ReclaimOptions {
     pub limits: ReclaimLimits,
@@ -104,16 +102,16 @@ struct ReclaimRun<'r> {
     lock: Option<LockedRepository>,
     /// Whether a step has run, which means that etcd has responded before.
     is_begun: bool,
-    /// The number of leadership transfers so far.
     moves: u32,
 }
 
 impl ReclaimRun<'_> {
     fn refusals(&self, facts: &ClusterSpace) -> Vec<ReclaimRefusal> {
         let is_well = facts.revision.is_some() && facts.alarms.is_empty();
-        match is_well && remaining_steps(facts, &self.done).is_empty() {
-            true => Vec::new(),
-            false => refusals(facts, &self.done, self.options.limits),
+        if is_well && remaining_steps(facts, &self.done).is_empty() {
+            Vec::new()
+        } else {
+            refusals(facts, &self.done, self.options.limits)
         }
     }
 
@@ -155,25 +153,25 @@ impl ReclaimRun<'_> {
                 format!("{} needs {needed}", facts.member_name(member.id))
             })
             .collect();
-        let disks = match others.is_empty() {
-            true => String::new(),
-            false => format!(
+        let disks = if others.is_empty() {
+            String::new()
+        } else {
+            format!(
                 "\nCannot check free disk space on remote members. Defragmentation writes a new \
                  copy of the database, so use df to confirm that each member has enough space \
                  before you continue ({}).",
                 others.join(", ")
-            ),
+            )
         };
         let here = facts.members.iter().find(|member| member.is_here);
         let here = here.map_or_else(String::new, |member| facts.member_name(member.id));
         let is_defragmented = |step: &ReclaimStep| matches!(step, ReclaimStep::Defragment { .. });
-        let clients = match all.iter().any(is_defragmented) {
-            true => {
-                " Each member will be unavailable while it is being defragmented. Its clients \
+        let clients = if all.iter().any(is_defragmented) {
+            " Each member will be unavailable while it is being defragmented. Its clients \
                  will block unless they can fail over, and their leases may expire during the \
                  pause."
-            }
-            false => "",
+        } else {
+            ""
         };
         for caveat in caveats(facts, all) {
             self.console.print(&format!("{caveat}.\n"));
@@ -204,9 +202,10 @@ impl ReclaimRun<'_> {
                 // An outdated backup is accepted only if it lacks nothing but deletions, so it
                 // contains everything that compaction removes.
                 let reached = made.record.snapshot.reached_revision();
-                self.revision = match made.is_current {
-                    true => Some(reached),
-                    false => facts.revision.or(Some(reached)),
+                self.revision = if made.is_current {
+                    Some(reached)
+                } else {
+                    facts.revision.or(Some(reached))
                 };
                 let live = measure_live_data_with_timeout(made.path, made.record, facts).await;
                 // Assume that little is deleted from here on.
@@ -319,9 +318,10 @@ impl ReclaimRun<'_> {
             .await;
         let read = read.unwrap_or_else(|hangs| Some(SyncOutcome::Unknown(hangs.to_string())));
         if let Some(SyncOutcome::Unknown(problem)) = read {
-            let place = match self.options.without_backup {
-                true => "may be lost",
-                false => "may be available only in the backup",
+            let place = if self.options.without_backup {
+                "may be lost"
+            } else {
+                "may be available only in the backup"
             };
             self.console.report(&format!(
                 "warning: cannot update the change log before compacting: {problem}. Current \

@@ -37,7 +37,6 @@ pub enum RemoteSpaceError {
          of etcd-lifeboat than this plugin)"
     )]
     Parse(#[source] serde_json::Error),
-    /// The error of each node.
     #[error("{}", .0.join("\n"))]
     NoServer(Vec<String>),
 }
@@ -84,12 +83,13 @@ impl<'c> RemoteSpaceClient<'c> {
     pub async fn back_up(&self) -> Result<(), RemoteSpaceError> {
         let command = ["space".to_string(), "--only-back-up".into()];
         let said = self.run(&command, STEP_IDLE_TIMEOUT).await?;
-        match said.has_succeeded {
-            true => Ok(()),
-            false => Err(RemoteSpaceError::Backup {
+        if said.has_succeeded {
+            Ok(())
+        } else {
+            Err(RemoteSpaceError::Backup {
                 node: self.node.clone(),
                 message: said.complaint,
-            }),
+            })
         }
     }
 

@@ -9,7 +9,6 @@ use std::path::PathBuf;
 #[derive(Clone)]
 pub struct SpaceTarget {
     pub platform: Platform,
-    /// The connection and backup settings for the local member.
     pub run: BackupRunSettings,
     pub backup_path: PathBuf,
     /// The quota to assume for members that do not report one.

@@ -14,7 +14,6 @@ pub enum IdentityFile {
     NotUsed,
     /// The file at this path should exist, but is missing or unreadable.
     Missing(String),
-    /// The contents of the file.
     Is(Vec<u8>),
 }
 
@@ -40,7 +39,6 @@ pub struct ClusterFingerprint {
     pub encryption: Vec<EncryptedResources>,
 }
 
-/// The incompatibilities between a backup and a node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CompatibilityIssues {
     /// Problems that prevent the restore.
@@ -138,21 +136,21 @@ fn compare_uid(
         format!("the kube-system namespace has UID {other} in the backup but {one} on this node");
     // The API server recreates kube-system with a new UID after etcd is reset.
     let began_again = node.revision < backup.revision;
-    match began_again {
-        true => misfits.warnings.push(format!(
+    if began_again {
+        misfits.warnings.push(format!(
             "{differs}. Either this node's etcd was wiped (most likely), or the backup is \
              from a different cluster"
-        )),
-        false => misfits.refusals.push(format!(
+        ));
+    } else {
+        misfits.refusals.push(format!(
             "the backup appears to be from a different cluster: {differs}. The UIDs can \
              also differ if etcd on this node was wiped or restored from the wrong backup. \
              In that case, fence the node with --stand-down. Then move its previous data \
              out of the etcd data directory and try again"
-        )),
+        ));
     }
 }
 
-/// The result of comparing a database size with etcd's quota.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum QuotaFit {
     Fits,

@@ -38,7 +38,6 @@ pub trait Console {
         options: &[(&'o str, String)],
     ) -> Result<&'o str, NotConfirmed>;
 
-    /// Returns a monitor that displays the progress of a long operation.
     fn progress(&self) -> Box<dyn ProgressMonitor + Send + Sync>;
 }
 

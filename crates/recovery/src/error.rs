@@ -14,7 +14,6 @@ use std::io;
 /// Indicates that the platform has its own tools for restoring etcd.
 #[derive(Debug)]
 pub struct PlatformManagedRestore {
-    /// Instructions for using those tools on this node.
     pub text: String,
     /// Whether this node's etcd has quorum, so that no action is needed.
     pub has_quorum: bool,
@@ -67,14 +66,12 @@ pub enum RecoveryError {
 
 pub(crate) type Result<T, E = RecoveryError> = std::result::Result<T, E>;
 
-/// Formats an error that describes an obstacle and how to resolve it.
 macro_rules! problem {
     ($($text:tt)*) => {
         $crate::error::RecoveryError::InTheWay(format!($($text)*))
     };
 }
 
-/// Returns early with a `problem!` error.
 macro_rules! bail {
     ($($text:tt)*) => {
         return Err($crate::error::problem!($($text)*).into())

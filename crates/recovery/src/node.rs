@@ -192,7 +192,6 @@ impl LocalNode {
         }
     }
 
-    /// Returns the name of the etcd member.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.control_plane.member.name
@@ -216,7 +215,6 @@ impl LocalNode {
         self.found.platform.restore_method() != Some(RestoreMethod::OneService)
     }
 
-    /// Returns an `etcdctl` command that connects to the local member.
     pub(crate) fn etcdctl(&self) -> ShellCommand {
         ShellCommand::new("etcdctl")
             .option("--endpoints", &self.found.endpoint)
@@ -285,7 +283,6 @@ impl LocalNode {
         Ok(self.parts.processes(&etcd.started_by, &etcd.command)?)
     }
 
-    /// Returns whether the kubelet or systemd may start etcd.
     pub(crate) fn etcd_can_start(&self) -> bool {
         let etcd = self.etcd_component();
         etcd.is_ok_and(|etcd| self.parts.can_start(&etcd.started_by))

@@ -20,7 +20,6 @@ pub(crate) struct PeerEndpoint {
     pub(crate) has_quorum: bool,
 }
 
-/// A peer and its known addresses.
 pub(super) struct PeerAddresses {
     pub(super) name: String,
     pub(super) peer_urls: Vec<String>,

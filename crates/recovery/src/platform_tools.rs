@@ -16,7 +16,7 @@ use host::host_root::HostRoot;
 use platform::control_plane::MANIFESTS_DIR;
 use platform::rancher::{RancherServer, bootstrap_key, read_server};
 use platform::{LocatedEtcd, Platform};
-use repository::directory::DEFAULT_ROOT;
+use repository::directory::{DEFAULT_ROOT, RepositoryEntry};
 use restore::{
     RecoveryTarget, RestoreSource, StoppedMember, cluster_uid, is_locked, read_stored_value,
     resolve_snapshot,
@@ -78,11 +78,7 @@ async fn others_with_quorum(
     backups: &Path,
     own_member: &ConnectionConfig,
 ) -> Vec<PeerEndpoint> {
-    let best = best_backup(
-        backups,
-        |backup| matches_etcd_ca(found, backup),
-        cluster_uid,
-    );
+    let best = best_backup_of_cluster(found, backups);
     match best.as_ref().and_then(|best| best.metadata()) {
         Some(record) => endpoints_with_quorum(&peer_urls_by_name(record), own_member).await,
         None => Vec::new(),
@@ -172,17 +168,11 @@ fn instructions(
              steps:"
                 .into(),
         );
-        lines.extend([
-            format!(
-                "   {}",
-                ShellCommand::new("etcd-lifeboat backup").option("--backup-dir", backups.display())
-            ),
-            format!(
-                "   {}",
-                ShellCommand::new("etcd-lifeboat list").option("--backup-dir", backups.display())
-            ),
-            "   etcd-lifeboat cluster-restore BACKUP-NAME".into(),
-        ]);
+        for command in ["etcd-lifeboat backup", "etcd-lifeboat list"] {
+            let command = ShellCommand::new(command).option("--backup-dir", backups.display());
+            lines.push(format!("   {command}"));
+        }
+        lines.push("   etcd-lifeboat cluster-restore BACKUP-NAME".into());
         return Ok(lines.join("\n"));
     }
     let mut best = match wanted {
@@ -269,6 +259,11 @@ fn instructions(
     Ok(lines.join("\n"))
 }
 
+fn best_backup_of_cluster(found: &LocatedEtcd, backups: &Path) -> Option<RepositoryEntry> {
+    let is_of_cluster = |backup: &Path| matches_etcd_ca(found, backup);
+    best_backup(backups, is_of_cluster, cluster_uid)
+}
+
 /// Returns false only if the backup's archive has a different etcd CA than this node.
 fn matches_etcd_ca(found: &LocatedEtcd, backup: &Path) -> bool {
     let Some(ca) = &found.cacert else { return true };
@@ -289,7 +284,6 @@ async fn has_quorum(own_member: &ConnectionConfig) -> bool {
     matches!(member.linearizable_revision().await, Ok(Some(_)))
 }
 
-/// The backup to restore.
 struct BackupToRestore {
     path: PathBuf,
     revision: Option<i64>,
@@ -298,11 +292,7 @@ struct BackupToRestore {
 
 impl BackupToRestore {
     fn find_latest(found: &LocatedEtcd, backups: &Path) -> Self {
-        let best = best_backup(
-            backups,
-            |backup| matches_etcd_ca(found, backup),
-            cluster_uid,
-        );
+        let best = best_backup_of_cluster(found, backups);
         let record = best.as_ref().and_then(|best| best.metadata());
         BackupToRestore {
             revision: record.map(|record| record.snapshot.revision),
@@ -398,18 +388,14 @@ fn rancher_steps(
     keeps_disk: bool,
 ) -> Vec<Instruction> {
     let path = best.path.display().to_string();
+    let backup = rancher::RancherRestoreSource::Backup(&path);
     let (source, first) = if keeps_disk {
-        (
-            rancher::RancherRestoreSource::Disk,
-            "the server with the most recent data on disk",
-        )
+        let disk = rancher::RancherRestoreSource::Disk;
+        (disk, "the server with the most recent data on disk")
     } else if best.path == Path::new(POINT_IN_TIME_DIR) {
-        (rancher::RancherRestoreSource::Backup(&path), "this server")
+        (backup, "this server")
     } else {
-        (
-            rancher::RancherRestoreSource::Backup(&path),
-            "the server that has the chosen backup",
-        )
+        (backup, "the server that has the chosen backup")
     };
     rancher::restore(server, source, first, "every other server")
 }

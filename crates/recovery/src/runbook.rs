@@ -13,7 +13,6 @@ use text::shell::ShellCommand;
 /// A blank for the reader to fill in.
 const BLANK: &str = "………………………………………………";
 
-/// Renders the runbook as Markdown.
 pub fn render_markdown(facts: &RunbookInputs, cluster: &str, now: Timestamp) -> String {
     let mut text = format!(
         "# etcd disaster recovery runbook for {}\n\nGenerated {} UTC by etcd-lifeboat {}. \
@@ -74,9 +73,10 @@ fn recovery_scenarios(facts: &RunbookInputs) -> Vec<FailureScenario> {
 /// Replaces an invalid node name with a placeholder, because a shell could misinterpret it.
 fn name(name: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '.');
-    match name.chars().all(is_plain) {
-        true => name.into(),
-        false => "NODE-NAME".into(),
+    if name.chars().all(is_plain) {
+        name.into()
+    } else {
+        "NODE-NAME".into()
     }
 }
 

@@ -39,7 +39,6 @@ const HEARTBEAT: Duration = Duration::from_secs(1);
 /// already consider the watcher slow.
 const MAX_PAUSE: Duration = Duration::from_secs(3);
 
-/// The encoding of a change in a chunk.
 #[derive(Message)]
 struct EncodedChange {
     #[prost(int64, tag = 1)]

@@ -37,7 +37,6 @@ impl From<BackupRunError> for ChangeLogError {
     }
 }
 
-/// The state of the log after it has read a snapshot.
 pub(super) struct CatchUpOutcome {
     pub(super) taken: IngestSummary,
     /// The revision of the snapshot.

@@ -46,7 +46,6 @@ const CANCEL_TIMEOUT: Duration = Duration::from_millis(500);
 const LOCK_ATTEMPTS: u32 = 50;
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A connection to the member whose changes are logged.
 pub struct FollowerConnection {
     log: ChangeLog,
     settings: FollowSettings,

@@ -54,7 +54,6 @@ impl MemberQuotas {
         }
     }
 
-    /// Adds the quotas and the forecast to the backup's metadata.
     pub(super) async fn add_to_metadata(
         self,
         record: &mut BackupMetadata,

@@ -7,7 +7,7 @@ pub(crate) mod defragmentation;
 pub(crate) mod file;
 pub(crate) mod stream;
 
-use super::error::BackupRunError;
+use super::error::Result;
 use super::snapshot_writer::WrittenSnapshot;
 use super::space_guard::SpaceGuard;
 use crate::base_snapshot::BaseSnapshot;
@@ -18,7 +18,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A way to get a snapshot of a member.
 pub(crate) trait SnapshotProvider {
     /// The source's name in the metadata.
     const KIND: SnapshotSource;
@@ -32,7 +31,7 @@ pub(crate) trait SnapshotProvider {
         base: Option<Arc<BaseSnapshot>>,
         space: &SpaceGuard,
         monitor: &SharedMonitor,
-    ) -> Result<CapturedSnapshot, BackupRunError>;
+    ) -> Result<CapturedSnapshot>;
 }
 
 /// Returns how long a snapshot stream may stay open. Until it closes, the member cannot reuse

@@ -30,7 +30,6 @@ pub enum AutoDefragAction {
     Defragment,
 }
 
-/// A condition that blocks a needed automatic defragmentation.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AutoDefragBlocker {
     #[error(transparent)]
@@ -70,7 +69,7 @@ impl AutoDefragBlocker {
     /// Returns whether the condition may clear by itself within seconds.
     #[must_use]
     pub fn is_transient(&self) -> bool {
-        matches!(self, AutoDefragBlocker::Refused(refusal) if refusal.is_transient() && !refusal.is_restart())
+        matches!(self, Self::Refused(refusal) if refusal.is_transient() && !refusal.is_restart())
     }
 }
 

@@ -76,7 +76,6 @@ const GROUPS: [DeletableGroup; 5] = [
     },
 ];
 
-/// The reason why a resource type cannot be deleted in bulk.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum DeletionRefusal {

@@ -75,7 +75,6 @@ pub enum AbsenceReason {
     LoopbackOnly,
 }
 
-/// The status reported by a responding member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberSpaceStatus {
     pub endpoint: String,
@@ -129,13 +128,11 @@ mod hexadecimal {
 }
 
 impl ClusterSpace {
-    /// Returns whether a NOSPACE alarm is active.
     #[must_use]
     pub fn is_out_of_space(&self) -> bool {
         self.alarms.iter().any(|alarm| alarm.kind == "NOSPACE")
     }
 
-    /// Returns the responding members.
     pub fn responding_members(&self) -> impl Iterator<Item = (&MemberSpace, &MemberSpaceStatus)> {
         self.members
             .iter()
@@ -160,7 +157,6 @@ impl ClusterSpace {
             .filter(|id| self.loopback_only().all(|member| member.id != *id))
     }
 
-    /// Returns whether any responding member is nearly full.
     #[must_use]
     pub fn is_nearly_full(&self) -> bool {
         self.responding_members()

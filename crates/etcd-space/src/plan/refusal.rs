@@ -8,7 +8,6 @@ use policy::quota::thresholds::is_full;
 use text::escape::size;
 use text::shell::ShellCommand;
 
-/// Safety limits set by the user.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReclaimLimits {
     /// The longest time for which a member may be unresponsive.
@@ -17,7 +16,6 @@ pub struct ReclaimLimits {
     pub disks_have_room: bool,
 }
 
-/// A reason why freeing space cannot proceed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReclaimRefusal {
@@ -145,18 +143,18 @@ impl ReclaimRefusal {
     pub fn is_transient(&self) -> bool {
         matches!(
             self,
-            ReclaimRefusal::NoQuorum
-                | ReclaimRefusal::Silent { .. }
-                | ReclaimRefusal::Restarting { .. }
-                | ReclaimRefusal::Behind { .. }
-                | ReclaimRefusal::Defragments { .. }
+            Self::NoQuorum
+                | Self::Silent { .. }
+                | Self::Restarting { .. }
+                | Self::Behind { .. }
+                | Self::Defragments { .. }
         )
     }
 
     /// Returns whether a member is waiting for the kubelet to restart it, which can take minutes.
     #[must_use]
     pub fn is_restart(&self) -> bool {
-        matches!(self, ReclaimRefusal::Restarting { .. })
+        matches!(self, Self::Restarting { .. })
     }
 
     /// Returns the refusal for a member that is not running. `may_be_full` is false if etcd is
@@ -169,10 +167,10 @@ impl ReclaimRefusal {
         problem: String,
     ) -> Self {
         match platform {
-            Platform::Rke2 if may_be_full => ReclaimRefusal::Restarting { member, problem },
+            Platform::Rke2 if may_be_full => Self::Restarting { member, problem },
             // It can still be in back-off after an alarm, so its removal is never advised.
-            Platform::Rke2 => ReclaimRefusal::Stopped { member, problem },
-            _ => ReclaimRefusal::Away { member, problem },
+            Platform::Rke2 => Self::Stopped { member, problem },
+            _ => Self::Away { member, problem },
         }
     }
 
@@ -182,29 +180,25 @@ impl ReclaimRefusal {
     pub fn forbids_deletion(&self) -> bool {
         matches!(
             self,
-            ReclaimRefusal::NoQuorum
-                | ReclaimRefusal::Corrupt { .. }
-                | ReclaimRefusal::Away { .. }
-                | ReclaimRefusal::Stopped { .. }
-                | ReclaimRefusal::Restarting { .. }
-                | ReclaimRefusal::Behind { .. }
-                | ReclaimRefusal::Learner { .. }
-                | ReclaimRefusal::Defragments { .. }
-                | ReclaimRefusal::OldVersion { .. }
+            Self::NoQuorum
+                | Self::Corrupt { .. }
+                | Self::Away { .. }
+                | Self::Stopped { .. }
+                | Self::Restarting { .. }
+                | Self::Behind { .. }
+                | Self::Learner { .. }
+                | Self::Defragments { .. }
+                | Self::OldVersion { .. }
         )
     }
 
     /// Returns whether only reducing the live data can help.
     #[must_use]
     pub fn is_caused_by_live_data(&self) -> bool {
-        matches!(
-            self,
-            ReclaimRefusal::LiveData { .. } | ReclaimRefusal::StillFull { .. }
-        )
+        matches!(self, Self::LiveData { .. } | Self::StillFull { .. })
     }
 }
 
-/// Returns everything that blocks the next step.
 #[must_use]
 pub fn refusals(
     facts: &ClusterSpace,

@@ -71,7 +71,6 @@ pub struct ReclaimProgress {
     pub is_alarm_cleared: bool,
 }
 
-/// Returns the remaining steps in order.
 #[must_use]
 pub fn remaining_steps(facts: &ClusterSpace, done: &ReclaimProgress) -> Vec<ReclaimStep> {
     let mut steps = Vec::new();
@@ -134,45 +133,44 @@ pub(super) fn next_leader(facts: &ClusterSpace, leader: u64) -> Option<&MemberSp
 }
 
 impl ReclaimStep {
-    /// Returns a one-line description of the step and its impact.
     #[must_use]
     pub fn describe(&self) -> String {
         match self {
-            ReclaimStep::BackUp => {
+            Self::BackUp => {
                 "take a verified backup, unless the most recent one is up to date".into()
             }
-            ReclaimStep::Compact => {
+            Self::Compact => {
                 "compact old revisions (afterward, they can be recovered only from a backup)".into()
             }
-            ReclaimStep::MoveLeader { member, .. } => {
+            Self::MoveLeader { member, .. } => {
                 format!(
                     "transfer leadership to {member}, so that leases do not expire while the \
                      current leader is being defragmented"
                 )
             }
-            ReclaimStep::Defragment {
+            Self::Defragment {
                 member,
                 pause: PauseEstimate { usual_s, longest_s },
                 stops_all,
                 ..
             } => {
-                let who = match stops_all {
-                    true => "the whole cluster",
-                    false => "this member",
+                let who = if *stops_all {
+                    "the whole cluster"
+                } else {
+                    "this member"
                 };
-                let time = match usual_s == longest_s {
-                    true => format!("about {usual_s}s"),
-                    false => format!("about {usual_s}s (up to {longest_s}s on a busy machine)"),
+                let time = if usual_s == longest_s {
+                    format!("about {usual_s}s")
+                } else {
+                    format!("about {usual_s}s (up to {longest_s}s on a busy machine)")
                 };
                 format!("defragment {member}: {who} will be unresponsive for {time}")
             }
-            ReclaimStep::ClearAlarm => {
+            Self::ClearAlarm => {
                 "clear the NOSPACE alarm if every member's database is below 90% of its quota"
                     .into()
             }
-            ReclaimStep::TryWrite => {
-                "perform a test write, then watch for a new NOSPACE alarm".into()
-            }
+            Self::TryWrite => "perform a test write, then watch for a new NOSPACE alarm".into(),
         }
     }
 }

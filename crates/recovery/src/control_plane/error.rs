@@ -42,7 +42,7 @@ pub enum NodeError {
 impl NodeError {
     pub(super) fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> NodeError {
         let path = path.to_path_buf();
-        move |source| NodeError::Io {
+        move |source| Self::Io {
             action,
             path,
             source,

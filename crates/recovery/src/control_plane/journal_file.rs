@@ -25,7 +25,6 @@ pub struct JournalFile {
 }
 
 impl JournalFile {
-    /// Uses the journal in `dir`, which need not exist.
     #[must_use]
     pub fn in_dir(dir: &Path) -> Self {
         JournalFile {
@@ -44,7 +43,6 @@ impl JournalFile {
         }
     }
 
-    /// Reads the journal of the unfinished operation, if any.
     pub fn read(&self) -> Result<Option<Journal>, NodeError> {
         let path = self.dir.join(JOURNAL_FILE_NAME);
         let json = match read_small(&path, MAX_BYTES) {

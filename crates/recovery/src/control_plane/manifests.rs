@@ -31,7 +31,6 @@ impl StaticPodManifests {
         move_file(&self.stopped.join(file), &self.folder.join(file))
     }
 
-    /// Returns whether the manifest is in the kubelet's directory.
     pub(crate) fn is_active(&self, file: &str) -> bool {
         self.folder.join(file).symlink_metadata().is_ok()
     }

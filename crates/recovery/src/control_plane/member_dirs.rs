@@ -15,7 +15,6 @@ const ABANDONED_PREFIX: &str = "given-up";
 /// The prefix used by earlier releases, which remove such a directory before creating another.
 const LEGACY_ABANDONED_PREFIX: &str = "abandoned";
 
-/// The directory layout of a node's member during one recovery operation.
 #[derive(Debug, Clone)]
 pub(crate) struct MemberDirs {
     data_dir: PathBuf,
@@ -41,7 +40,6 @@ impl MemberDirs {
         }
     }
 
-    /// Returns where the old member is moved to.
     pub(crate) fn old_data_dir(&self) -> PathBuf {
         self.data_dir.join(&self.own).join("old")
     }
@@ -51,7 +49,6 @@ impl MemberDirs {
         Some(self.own_of_log.as_ref()?.join("old"))
     }
 
-    /// Returns where the new member is built.
     pub(crate) fn new_data_dir(&self) -> PathBuf {
         self.data_dir.join(&self.own).join("new")
     }
@@ -90,7 +87,6 @@ impl MemberDirs {
             && !exists(&made.join(MEMBER))
     }
 
-    /// Returns whether any member is in place.
     pub(crate) fn has_member(&self) -> bool {
         exists(&self.data_dir.join(MEMBER))
     }
@@ -261,7 +257,6 @@ fn wal_work_dir(wal_dir: &Path, own: &str) -> PathBuf {
     }
 }
 
-/// Returns whether the member directory contains restore metadata.
 fn has_restore_metadata(member: &Path) -> bool {
     exists(&member.join(RESTORE_METADATA_FILE))
 }

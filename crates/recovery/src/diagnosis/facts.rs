@@ -7,14 +7,11 @@ use restore::options::ranking::RecoveryOption;
 use serde::Serialize;
 use text::shell::ShellCommand;
 
-/// The state of etcd as observed from one node.
 #[derive(Debug, Clone, Serialize)]
 pub struct NodeFacts {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unfinished: Option<UnfinishedOperation>,
-    /// The node's own member.
     pub member: MemberState,
-    /// The state of the node's data directory.
     pub disk: DataDirState,
     /// All other members of the cluster.
     pub peers: Vec<PeerFacts>,
@@ -69,7 +66,6 @@ pub struct UnfinishedOperation {
     pub had_quorum: bool,
 }
 
-/// The state of the node's own member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(tag = "state", rename_all = "kebab-case")]
 pub enum MemberState {
@@ -90,7 +86,6 @@ pub enum MemberState {
     Silent { problem: String },
 }
 
-/// The state of a data directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(tag = "state", rename_all = "kebab-case")]
 pub enum DataDirState {
@@ -125,7 +120,6 @@ pub struct PeerFacts {
     pub state: PeerState,
 }
 
-/// The state of another member, seen from this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum PeerState {
@@ -140,19 +134,17 @@ pub enum PeerState {
 }
 
 impl PeerState {
-    /// Describes the state for the user.
     #[must_use]
     pub fn description(self) -> &'static str {
         match self {
-            PeerState::Quorum => "responding, has quorum",
-            PeerState::Answers => "responding, no quorum",
-            PeerState::Stopped => "etcd is stopped",
-            PeerState::Unreachable => "unreachable (down or partitioned from this node)",
+            Self::Quorum => "responding, has quorum",
+            Self::Answers => "responding, no quorum",
+            Self::Stopped => "etcd is stopped",
+            Self::Unreachable => "unreachable (down or partitioned from this node)",
         }
     }
 }
 
-/// A verified backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct BackupFacts {
     pub name: String,
@@ -160,17 +152,14 @@ pub struct BackupFacts {
     pub finished_at: Timestamp,
 }
 
-/// The result of a diagnosis.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct RecoveryAdvice {
     pub situation: NodeSituation,
-    /// An explanation for the user.
     pub text: String,
     /// The commands to run next, on this node unless stated otherwise.
     pub next: Vec<String>,
 }
 
-/// The classification of a node's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum NodeSituation {

@@ -45,7 +45,6 @@ pub fn needs_options(facts: &NodeFacts) -> bool {
     }
 }
 
-/// Classifies the node's situation and recommends the next steps.
 #[must_use]
 pub fn advise(facts: &NodeFacts) -> RecoveryAdvice {
     if let Some(unfinished) = &facts.unfinished {
@@ -56,17 +55,14 @@ pub fn advise(facts: &NodeFacts) -> RecoveryAdvice {
         return advice;
     }
     if let MemberState::Quorum { learner, revision } = facts.member {
-        let mut text = match revision <= EMPTY_REVISION && facts.backup.is_none() {
-            true => {
-                "etcd is responding on this node, but its database is empty. This node has \
+        let mut text = if revision <= EMPTY_REVISION && facts.backup.is_none() {
+            "etcd is responding on this node, but its database is empty. This node has \
                  no backup to compare against, so data loss cannot be ruled out. If etcd \
                  previously held data, stop all writes and copy a backup to this node (for \
                  example with `etcd-lifeboat offsite fetch`). Then run `etcd-lifeboat \
                  cluster-restore` again."
-            }
-            false => {
-                "etcd is responding on this node and the cluster has quorum. No restore is needed."
-            }
+        } else {
+            "etcd is responding on this node and the cluster has quorum. No restore is needed."
         }
         .to_string();
         if learner {

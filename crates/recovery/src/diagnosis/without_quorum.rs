@@ -89,10 +89,11 @@ pub(super) fn fence_and_restore_commands(facts: &NodeFacts, source: &'static str
     }
     let names: Vec<_> = facts.peers.iter().map(|peer| peer.name.as_str()).collect();
     let is_known = |peer: &PeerFacts| peer.state != PeerState::Unreachable;
-    let without = match facts.peers.iter().all(is_known) {
-        true => names,
+    let without = if facts.peers.iter().all(is_known) {
+        names
+    } else {
         // Use a placeholder, because only the user can know these names.
-        false => vec![GONE_MEMBERS_PLACEHOLDER],
+        vec![GONE_MEMBERS_PLACEHOLDER]
     };
     next.push(cluster_restore::restore_command(source, &without));
     next

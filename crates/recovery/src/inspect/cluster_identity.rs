@@ -17,7 +17,6 @@ use std::path::Path;
 
 const MAX_FILE_BYTES: u64 = 1 << 20;
 
-/// The paths of the files that identify this node's cluster.
 struct IdentityFilePaths {
     ca: Option<String>,
     etcd_ca: Option<String>,
@@ -97,7 +96,6 @@ pub(super) fn read_cluster_uid(node: &LocalNode, data: &Path) -> Option<String> 
     object_uid(&read_stored_value(data, &namespace_key(node)?)?)
 }
 
-/// Reads the cluster UID from this node's member.
 pub(super) async fn local_cluster_uid(node: &LocalNode, is_stopped: bool) -> Option<String> {
     if is_stopped {
         return read_cluster_uid(node, &node.old_data_dirs().0);

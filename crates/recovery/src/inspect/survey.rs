@@ -263,7 +263,6 @@ fn peers_from_stopped_member(old: &StoppedMember) -> Option<Vec<PeerAddresses>> 
     Some(peers_from_database(&old.facts.membership.as_ref()?.members))
 }
 
-/// Returns the peers in the member's `--initial-cluster`.
 fn peers_from_manifest(node: &LocalNode) -> Vec<PeerAddresses> {
     let members = node.control_plane.member.initial_cluster.as_deref();
     let members = members.and_then(|members| InitialCluster::parse(members).ok());

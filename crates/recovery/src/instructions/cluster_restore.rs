@@ -84,7 +84,6 @@ pub fn install_binary_step(platform: Platform, image: &str) -> Option<Instructio
     })
 }
 
-/// Returns the step that fences nodes before a restore.
 #[must_use]
 pub fn fence_step(text: String) -> Instruction {
     Instruction {

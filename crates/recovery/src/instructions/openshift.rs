@@ -14,7 +14,6 @@ pub const SCRIPTS_DIR: &str = "/usr/local/bin";
 const BACKUP_SERVER_CONTAINER: &str = "\"etcd-backup-server\"";
 const KUBECONFIG: &str = "/etc/kubernetes/static-pod-resources/kube-apiserver-certs/secrets/node-kubeconfigs/localhost.kubeconfig";
 
-/// The capabilities of the recovery scripts on a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OpenShiftScripts {
     /// `disable-etcd.sh` and `quorum-restore.sh` exist, and `cluster-restore.sh` bumps the revision

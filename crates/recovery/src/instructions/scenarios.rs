@@ -6,11 +6,9 @@ use platform::rancher::RancherServer;
 use platform::{Platform, RestoreMethod};
 use text::shell::ShellCommand;
 
-/// A placeholder for the backup that the user chooses.
 const BACKUP_PLACEHOLDER: &str = "BACKUP-NAME";
 const BACKUP_PATH_PLACEHOLDER: &str = "/var/lib/etcd-auto-backup/BACKUP-NAME";
 
-/// A control-plane node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ScenarioNode {
     pub name: String,
@@ -18,7 +16,6 @@ pub struct ScenarioNode {
     pub address: Option<String>,
 }
 
-/// A failure scenario and its recovery steps.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FailureScenario {
     pub title: &'static str,

@@ -14,7 +14,6 @@ use platform::control_plane::{Component, ComponentInstance, ComponentLauncher};
 use restore::options::ranking::{RecoveryOption, RecoverySource};
 use serde::{Deserialize, Serialize};
 
-/// The journal format version.
 pub const VERSION: u32 = 1;
 
 /// The name prefix of everything that an operation creates. etcd only warns about unknown entries
@@ -66,29 +65,31 @@ impl OperationStep {
     #[must_use]
     pub fn description(self) -> &'static str {
         match self {
-            OperationStep::Build => "to build and verify the new data directory",
-            OperationStep::Stop => "to stop this node's control plane",
-            OperationStep::MoveAside => "to move the previous data directory aside",
-            OperationStep::Compare => "to compare this node's previous data with the backup",
-            OperationStep::Rebuild => {
-                "to build the new data directory from this node's previous data"
-            }
-            OperationStep::Place => "to move the new data directory into place",
-            OperationStep::AddMember => "to add this member to the cluster",
-            OperationStep::StartEtcd => "to start etcd",
-            OperationStep::Promote => "to promote the learner to a voting member",
-            OperationStep::StartApiServer => "to start the API server",
-            OperationStep::Continue => "to start the controller manager and scheduler",
-            OperationStep::Done => "nothing",
+            Self::Build => "to build and verify the new data directory",
+            Self::Stop => "to stop this node's control plane",
+            Self::MoveAside => "to move the previous data directory aside",
+            Self::Compare => "to compare this node's previous data with the backup",
+            Self::Rebuild => "to build the new data directory from this node's previous data",
+            Self::Place => "to move the new data directory into place",
+            Self::AddMember => "to add this member to the cluster",
+            Self::StartEtcd => "to start etcd",
+            Self::Promote => "to promote the learner to a voting member",
+            Self::StartApiServer => "to start the API server",
+            Self::Continue => "to start the controller manager and scheduler",
+            Self::Done => "nothing",
         }
     }
 }
 
 impl NodeOperation {
+    pub(crate) fn is_restore(self) -> bool {
+        matches!(self, Self::Restore | Self::RestoreFromDisk)
+    }
+
     #[must_use]
     pub fn steps(self) -> &'static [OperationStep] {
         match self {
-            NodeOperation::Restore => &[
+            Self::Restore => &[
                 OperationStep::Build,
                 OperationStep::Stop,
                 OperationStep::MoveAside,
@@ -99,7 +100,7 @@ impl NodeOperation {
                 OperationStep::Continue,
                 OperationStep::Done,
             ],
-            NodeOperation::RestoreFromDisk => &[
+            Self::RestoreFromDisk => &[
                 OperationStep::Stop,
                 OperationStep::MoveAside,
                 OperationStep::Rebuild,
@@ -109,12 +110,12 @@ impl NodeOperation {
                 OperationStep::Continue,
                 OperationStep::Done,
             ],
-            NodeOperation::StandDown => &[
+            Self::StandDown => &[
                 OperationStep::Stop,
                 OperationStep::MoveAside,
                 OperationStep::Done,
             ],
-            NodeOperation::Join => &[
+            Self::Join => &[
                 OperationStep::Stop,
                 OperationStep::MoveAside,
                 OperationStep::AddMember,
@@ -131,13 +132,12 @@ impl NodeOperation {
         self.steps().first().copied().unwrap_or(OperationStep::Done)
     }
 
-    /// Returns the name used in messages.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
-            NodeOperation::Restore | NodeOperation::RestoreFromDisk => "restore",
-            NodeOperation::StandDown => "stand-down",
-            NodeOperation::Join => "join",
+            Self::Restore | Self::RestoreFromDisk => "restore",
+            Self::StandDown => "stand-down",
+            Self::Join => "join",
         }
     }
 }
@@ -157,7 +157,6 @@ pub struct Journal {
     /// and scheduler wait for the user. For a fence operation: a rollback started it.
     #[serde(default)]
     pub was_stood_down: bool,
-    /// A rollback is in progress.
     #[serde(default)]
     pub is_undone: bool,
     /// An abandoned restore or join left a member in the data directory that must not start again.
@@ -237,7 +236,6 @@ pub struct MultiMemberRestore {
     pub revision: Option<i64>,
 }
 
-/// A control-plane component that the operation stops.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoppedComponent {
     pub component: Component,
@@ -324,7 +322,6 @@ impl Journal {
         self.database_only = option.source == RecoverySource::Database;
     }
 
-    /// Parses and validates a journal.
     pub fn from_json(json: &[u8]) -> Result<Self, JournalError> {
         let mut journal: Journal = serde_json::from_slice(json)?;
         if journal.version != VERSION {

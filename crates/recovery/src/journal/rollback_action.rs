@@ -7,7 +7,6 @@
 use crate::journal::{Journal, NodeOperation, OperationStep};
 use serde::{Serialize, Serializer};
 
-/// The action that a rollback takes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RollbackAction {
     /// Nothing has been stopped yet. Removes what was built.
@@ -37,34 +36,32 @@ impl RollbackAction {
     pub fn for_journal(journal: &Journal, node: RollbackNodeState) -> Self {
         match journal.operation {
             // Finish what an earlier rollback started.
-            NodeOperation::StandDown if journal.is_unfinished_rollback_fence() => {
-                RollbackAction::StandDown
-            }
+            NodeOperation::StandDown if journal.is_unfinished_rollback_fence() => Self::StandDown,
             NodeOperation::StandDown if node.has_old_member && !journal.began_new_cluster => {
-                RollbackAction::OldMember
+                Self::OldMember
             }
-            NodeOperation::StandDown if journal.is_undone => RollbackAction::StandDown,
-            NodeOperation::StandDown => RollbackAction::Closed,
+            NodeOperation::StandDown if journal.is_undone => Self::StandDown,
+            NodeOperation::StandDown => Self::Closed,
             // The cluster may need a voting member for quorum.
-            NodeOperation::Join if journal.next > OperationStep::Promote => RollbackAction::Closed,
-            NodeOperation::Join => RollbackAction::StandDown,
+            NodeOperation::Join if journal.next > OperationStep::Promote => Self::Closed,
+            NodeOperation::Join => Self::StandDown,
             NodeOperation::Restore | NodeOperation::RestoreFromDisk => {
                 // During a rollback, the member that can start is the old one.
                 if !journal.is_undone && journal.next > OperationStep::StartEtcd {
-                    RollbackAction::Closed
+                    Self::Closed
                 } else if !journal.is_undone
                     && journal.next == OperationStep::StartEtcd
                     && node.etcd_can_start
                 {
-                    RollbackAction::GiveUp
+                    Self::GiveUp
                 } else if journal.was_stood_down {
-                    RollbackAction::StandDown
+                    Self::StandDown
                 } else if journal.next == OperationStep::Build {
-                    RollbackAction::Forget
+                    Self::Forget
                 } else if node.has_old_member {
-                    RollbackAction::OldMember
+                    Self::OldMember
                 } else {
-                    RollbackAction::StandDown
+                    Self::StandDown
                 }
             }
         }
@@ -75,7 +72,7 @@ impl RollbackAction {
         &self,
         serializer: S,
     ) -> Result<S::Ok, S::Error> {
-        (*self != RollbackAction::Closed).serialize(serializer)
+        (*self != Self::Closed).serialize(serializer)
     }
 }
 

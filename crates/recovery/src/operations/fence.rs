@@ -75,15 +75,11 @@ pub async fn fence_node(mut node: LocalNode, console: &dyn Console) -> Result<()
 /// Returns whether an operation was interrupted before it started a new member. Another node may
 /// since have been restored unnoticed, so neither this restore nor the old member may continue.
 fn can_be_abandoned(node: &LocalNode, begun: &Journal) -> bool {
-    let is_restore = matches!(
-        begun.operation,
-        NodeOperation::Restore | NodeOperation::RestoreFromDisk
-    );
     let was_started = matches!(
         node.rollback_action(begun),
         RollbackAction::GiveUp | RollbackAction::Closed
     );
-    (is_restore || begun.is_undone) && !was_started
+    (begun.operation.is_restore() || begun.is_undone) && !was_started
 }
 
 /// Returns whether the operation's new member has served clients, and so may hold data that is in

@@ -7,7 +7,6 @@ use repository::logbook::LogbookEvent;
 use repository::logbook::event::{RestoreEvent, truncate_problem};
 use repository::logbook::file::record_event;
 
-/// Records that an operation finished or was rolled back.
 pub(super) fn log_operation(
     node: &LocalNode,
     journal: &Journal,

@@ -33,7 +33,6 @@ const NOTHING_TO_RESTORE: &str = "cannot restore: no usable backup or etcd data 
                          changes were made. Copy a backup to this node, or run `etcd-lifeboat \
                          cluster-restore` on the other nodes to find one with usable data";
 
-/// The data to restore.
 pub enum RestoreFrom {
     Backup {
         /// The name of a backup, `latest`, or a path.
@@ -47,7 +46,6 @@ pub enum RestoreFrom {
     Newest,
 }
 
-/// The user's choices for a restore.
 pub struct ClusterRestoreOptions {
     pub from: RestoreFrom,
     /// Members that the user has confirmed are fenced or destroyed.
@@ -66,7 +64,6 @@ struct RestorePlanner<'p> {
     console: &'p dyn Console,
 }
 
-/// How a backup was chosen.
 enum BackupChoice {
     Named(Option<Box<ResolvedRecoveryPoint>>),
     /// Holds the table rows and the time of the validated recovery option.
@@ -338,14 +335,15 @@ fn split_brain_warning(survey: &NodeSurvey) -> String {
         .filter(|peer| peer.state == PeerState::Unreachable);
     let silent: Vec<_> = silent.map(|peer| peer.name.as_str()).collect();
     let all = peers.len() + 1;
-    match silent.len() > all / 2 {
-        true => format!(
+    if silent.len() > all / 2 {
+        format!(
             "Members {} are not responding, but they can form a quorum without this node. If they \
              are still running behind a network partition, this restore will create a second \
              cluster (split brain). Data written to one of the two clusters will then be lost. ",
             silent.join(", ")
-        ),
-        false => String::new(),
+        )
+    } else {
+        String::new()
     }
 }
 

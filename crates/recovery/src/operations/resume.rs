@@ -10,12 +10,10 @@ use crate::node::LocalNode;
 use crate::operations::logbook::log_operation;
 use crate::operations::next_steps::{other_nodes_text, pause_text};
 use crate::preflight::checks::{check_certificates, check_node};
-use crate::preflight::volume_attachments;
-use etcd_client::MemberClient;
-use etcd_client::parse_url_host;
+use etcd_client::{MemberClient, MemberListEntry, parse_url_host};
 use jiff::Timestamp;
 use platform::control_plane::Component;
-use restore::random_restore_id;
+use restore::{random_restore_id, read_volume_attachments};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use text::shell::ShellCommand;
@@ -47,12 +45,11 @@ pub async fn join(
     let sample = format!("{}=https://127.0.0.1:2380", node.name());
     node.configure_join(&sample, true)
         .map_err(|error| problem!("cannot join: {error}; no changes were made"))?;
-    let removed = match old {
-        true => {
-            " The existing etcd member on this node will be removed from the cluster. This cannot \
-             be undone."
-        }
-        false => "",
+    let removed = if old {
+        " The existing etcd member on this node will be removed from the cluster. This cannot \
+         be undone."
+    } else {
+        ""
     };
     console.confirm(
         node.name(),
@@ -101,10 +98,8 @@ async fn check_can_join(node: &LocalNode, endpoint: &str, journal: &mut Journal)
     let cluster_id = cluster.status().await?.cluster_id;
     let own_urls = node.peer_urls();
     let name = node.name();
-    let has_name = |peer: &&etcd_client::MemberListEntry| peer.name == name;
-    let has_url = |peer: &&etcd_client::MemberListEntry| {
-        peer.peer_urls.iter().any(|url| own_urls.contains(url))
-    };
+    let has_name = |peer: &&MemberListEntry| peer.name == name;
+    let has_url = |peer: &&MemberListEntry| peer.peer_urls.iter().any(|url| own_urls.contains(url));
     let half = members.iter().find(|peer| {
         let is_named = has_name(peer) || peer.name.is_empty();
         (has_name(peer) && !has_url(peer)) || (has_url(peer) && !is_named)
@@ -137,7 +132,7 @@ async fn check_can_join(node: &LocalNode, endpoint: &str, journal: &mut Journal)
         host == "localhost" || host.starts_with("127.") || host == "::1"
     };
     let has_no_address =
-        |peer: &&&etcd_client::MemberListEntry| peer.peer_urls.iter().all(|url| is_loopback(&url));
+        |peer: &&&MemberListEntry| peer.peer_urls.iter().all(|url| is_loopback(&url));
     // Old versions of kubeadm gave the first member a loopback peer URL.
     if let Some(peer) = others.iter().find(has_no_address)
         && !own_urls.iter().all(|url| is_loopback(&url))
@@ -261,13 +256,12 @@ pub(super) async fn run_operation(
     };
     work.run_steps().await?;
     let journal = work.journal.clone();
-    if matches!(
-        journal.operation,
-        NodeOperation::Restore | NodeOperation::RestoreFromDisk
-    ) {
+    if journal.operation.is_restore() {
         let old = work.dirs().old_data_dir();
         let data = journal.backup.as_ref().map_or(old, PathBuf::from);
-        let attachments = volume_attachments::attached_to_lost_nodes(&data, &journal.without);
+        // A volume that is shown as attached to a lost node cannot be attached to another one.
+        let mut attachments = read_volume_attachments(&data);
+        attachments.retain(|one| !one.node_is_known || journal.without.contains(&one.node));
         if !attachments.is_empty() {
             console.show(ConsoleMessage::Attachments(&attachments));
         }
@@ -344,18 +338,19 @@ fn finish(work: &mut OperationRunner<'_>) -> Result<()> {
     let ended = work.node.journal_file.finish(&work.journal)?;
     log_operation(work.node, &work.journal, false, work.console);
     let aside = work.dirs();
-    let mut text = match needs_user_inspection(&work.journal) {
-        true => String::from(
+    let mut text = if needs_user_inspection(&work.journal) {
+        String::from(
             "Done: all control-plane components on this node have been started. If you have not \
              already done so, restart the kubelet to clear its cached state: systemctl restart \
              kubelet\n",
-        ),
-        false => format!(
+        )
+    } else {
+        format!(
             "Done: etcd on {} is serving requests. API servers that use it will reconnect \
              automatically.\n{}",
             work.node.name(),
             other_nodes_text(work.node, &work.journal)
-        ),
+        )
     };
     if aside.is_old_moved_aside() {
         text += &format!(

@@ -351,10 +351,7 @@ pub async fn force_roll_back(mut node: LocalNode, console: &dyn Console) -> Resu
         Some(journal) => journal.clone(),
         None => last_restore(&node)?,
     };
-    let is_restore = matches!(
-        earlier.operation,
-        NodeOperation::Restore | NodeOperation::RestoreFromDisk
-    );
+    let is_restore = earlier.operation.is_restore();
     let from = node.dirs(&earlier.work_dir_name());
     if !is_restore || !from.is_old_moved_aside() {
         bail!(
@@ -495,10 +492,7 @@ pub(super) async fn roll_back_to_fenced(
         journal.is_undone = false;
         return run_operation(node, journal, console).await;
     }
-    if matches!(
-        journal.operation,
-        NodeOperation::Restore | NodeOperation::RestoreFromDisk
-    ) {
+    if journal.operation.is_restore() {
         // Makes a rollback after a crash fence the node too, whatever its peers report then.
         journal.is_undone = true;
         journal.was_stood_down = true;

@@ -29,7 +29,6 @@ use text::shell::ShellCommand;
 const SUPERVISOR_STOP_TIMEOUT: Duration = Duration::from_secs(45);
 /// How long all processes must stay gone before the kubelet is trusted not to restart them.
 const SETTLE_PERIOD: Duration = Duration::from_secs(5);
-/// The grace period after SIGTERM.
 const SIGTERM_GRACE_PERIOD: Duration = Duration::from_secs(30);
 /// How long a component gets to start and respond.
 const START_TIMEOUT: Duration = Duration::from_secs(300);
@@ -51,7 +50,6 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The file that lists all changes, stored with the old member's data.
 const CHANGES_FILE: &str = "changes.json";
 
-/// Runs an operation on this node.
 pub(super) struct OperationRunner<'n> {
     pub(super) node: &'n LocalNode,
     pub(super) journal: Journal,
@@ -109,20 +107,18 @@ impl OperationRunner<'_> {
 
     /// Rechecks the peers. Another node may have been restored during a prompt or a power outage.
     pub(super) async fn recheck_peers(&self) -> Result<()> {
-        match self.journal.operation {
-            NodeOperation::Restore | NodeOperation::RestoreFromDisk => {
-                let members = self.members_of_old_cluster();
-                let survey = survey_with(self.node, &members).await;
-                check_other_members(&survey, &self.journal).map_err(|error| {
-                    problem!(
-                        "cannot continue the restore: {}\nTo abandon the restore, run \
-                         `etcd-lifeboat cluster-restore --rollback`",
-                        without_reassurance(&error)
-                    )
-                })
-            }
-            NodeOperation::StandDown | NodeOperation::Join => Ok(()),
+        if !self.journal.operation.is_restore() {
+            return Ok(());
         }
+        let members = self.members_of_old_cluster();
+        let survey = survey_with(self.node, &members).await;
+        check_other_members(&survey, &self.journal).map_err(|error| {
+            problem!(
+                "cannot continue the restore: {}\nTo abandon the restore, run \
+                 `etcd-lifeboat cluster-restore --rollback`",
+                without_reassurance(&error)
+            )
+        })
     }
 
     /// Returns the members recorded in the old data and the backup. The new member knows none of
@@ -155,11 +151,7 @@ impl OperationRunner<'_> {
         let data_dir = self.node.data_dir();
         let found = restored_cluster_id(data_dir);
         match self.journal.operation {
-            NodeOperation::Restore | NodeOperation::RestoreFromDisk
-                if found == self.journal.cluster_id =>
-            {
-                Ok(())
-            }
+            operation if operation.is_restore() && found == self.journal.cluster_id => Ok(()),
             NodeOperation::Join if !self.dirs().has_member() => Ok(()),
             _ => bail!(
                 "refusing to start etcd: {}/member was modified during the {} operation and may \
@@ -259,8 +251,7 @@ impl OperationRunner<'_> {
             NodeOperation::Join => {}
         }
         let has_kubelet = processes::is_kubelet_running();
-        let mut all = self.journal.stopped.iter();
-        let has_pods = all.any(|all| matches!(all.started_by, ComponentLauncher::Manifest(_)));
+        let has_pods = self.journal.stopped.iter().any(is_pod);
         if has_pods && !has_kubelet {
             self.console.report(
                 "the kubelet is not running on this node; sending SIGTERM directly to the \
@@ -559,24 +550,16 @@ impl OperationRunner<'_> {
     }
 
     fn is_running(&self, stopped: &StoppedComponent) -> bool {
-        let StoppedComponent {
-            started_by,
-            command,
-            ..
-        } = stopped;
-        let found = self.node.parts.processes(started_by, command);
+        let parts = &self.node.parts;
+        let found = parts.processes(&stopped.started_by, &stopped.command);
         // Assume that it is running if processes cannot be listed.
         found.map_or(true, |pids| !pids.is_empty())
     }
 
     fn terminate(&self, stopped: &StoppedComponent, is_killed: bool) -> Result<()> {
-        let StoppedComponent {
-            started_by,
-            command,
-            component,
-        } = stopped;
-        let ended = self.node.parts.terminate(started_by, command, is_killed);
-        ended.map_err(error_context(format!("cannot stop {}", component.name())))
+        let (parts, name) = (&self.node.parts, stopped.component.name());
+        let ended = parts.terminate(&stopped.started_by, &stopped.command, is_killed);
+        ended.map_err(error_context(format!("cannot stop {name}")))
     }
 }
 

@@ -3,4 +3,3 @@
 pub(crate) mod checks;
 pub(crate) mod data_loss;
 pub(crate) mod restore_diff;
-pub(crate) mod volume_attachments;

@@ -112,9 +112,12 @@ fn worst_losses(
             keys.insert(key.key.clone().into_bytes(), revision);
         }
     }
-    let values = [(old, from), (backup, to)].map(|(path, keys)| match keys.is_empty() {
-        true => BTreeMap::new(),
-        false => read_stored_values(path, &keys),
+    let values = [(old, from), (backup, to)].map(|(path, keys)| {
+        if keys.is_empty() {
+            BTreeMap::new()
+        } else {
+            read_stored_values(path, &keys)
+        }
     });
     let is_meant = |key: &ChangedKey| {
         let [from, to] = values

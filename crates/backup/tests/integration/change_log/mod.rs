@@ -101,9 +101,10 @@ fn full_disk_fails_only_the_current_reading() {
         assert_eq!(take(&log, &database(125), 125).unwrap().gap, None, "{step}");
         assert_log_intact(&log, 125);
         // One optional file takes six steps to write, and failing to write it is not an error.
-        harmless = match String::from_utf8_lossy(&output.stdout).contains("failed: ") {
-            true => 0,
-            false => harmless + 1,
+        harmless = if String::from_utf8_lossy(&output.stdout).contains("failed: ") {
+            0
+        } else {
+            harmless + 1
         };
         if harmless > 2 {
             assert!(step > 60, "{step}");
