@@ -6,11 +6,9 @@ use platform::rancher::RancherServer;
 use platform::{Platform, RestoreMethod};
 use text::shell::ShellCommand;
 
-/// A placeholder for the backup that the user chooses.
 const BACKUP_PLACEHOLDER: &str = "BACKUP-NAME";
 const BACKUP_PATH_PLACEHOLDER: &str = "/var/lib/etcd-auto-backup/BACKUP-NAME";
 
-/// A control-plane node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ScenarioNode {
     pub name: String,
@@ -18,7 +16,6 @@ pub struct ScenarioNode {
     pub address: Option<String>,
 }
 
-/// A failure scenario and its recovery steps.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FailureScenario {
     pub title: &'static str,
@@ -222,6 +219,7 @@ fn platform_tool_scenarios(
                     ),
                     commands: vec![ShellCommand::new("kubectl delete node").arg(lost).into()],
                 }];
+                steps.push(rancher::stop_one(server, lost));
                 steps.push(rancher::rejoin(server, lost));
                 let token = format!("{}/server/token", server.data_dir);
                 steps.push(Instruction {
@@ -299,6 +297,20 @@ mod tests {
                 steps[1].text.ends_with("and finishing with node1:")
                     || steps[1].text == "Fence node1:"
             );
+        }
+    }
+
+    #[test]
+    fn failed_server_is_stopped_before_its_data_is_moved() {
+        let k3s = ["systemctl stop k3s"];
+        let rke2 = ["systemctl stop rke2-server", "rke2-killall.sh"];
+        for (platform, stop) in [(Platform::K3s, &k3s[..]), (Platform::Rke2, &rke2[..])] {
+            let cases = failure_scenarios(platform, 34, &nodes(3));
+            let case = cases.iter().find(|case| case.title.contains("one server"));
+            let steps = &case.unwrap().steps;
+            assert!(steps[1].text.starts_with("On node3, stop the service"));
+            assert_eq!(steps[1].commands, stop);
+            assert!(steps[2].commands.last().unwrap().starts_with("mv "));
         }
     }
 
