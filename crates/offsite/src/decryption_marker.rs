@@ -1,8 +1,9 @@
 //! Records in the store that a user has decrypted a backup of a cluster. Nodes check for this
 //! marker, because a lost private key otherwise goes unnoticed until it is needed.
 
+use crate::catalog::backups::{OffsiteBackup, list_backups};
 use crate::catalog::filter::OffsiteFilter;
-use crate::download::backup::{OffsiteBackup, list_backups, load_manifest};
+use crate::download::backup::load_manifest;
 use crate::encryption::Identities;
 use crate::format::{ROOT, format_key_time};
 use crate::store::{Store, StoreError};

@@ -92,9 +92,10 @@ fn invalid_key_error(text: &str, path: PathBuf, line: usize) -> EncryptionKeyErr
         return EncryptionKeyError::Locked { path };
     }
     let kinds = ["ssh-", "ecdsa-", "sk-", "-----BEGIN OPENSSH"];
-    match kinds.iter().any(|kind| text.starts_with(kind)) {
-        true => EncryptionKeyError::Ssh { path, line },
-        false => EncryptionKeyError::NotAKey { path, line },
+    if kinds.iter().any(|kind| text.starts_with(kind)) {
+        EncryptionKeyError::Ssh { path, line }
+    } else {
+        EncryptionKeyError::NotAKey { path, line }
     }
 }
 
@@ -173,9 +174,12 @@ impl Identities {
                 key.map(|key| Box::new(key) as Box<dyn Identity + Send + Sync>)
             });
             let path = path.to_path_buf();
-            let wrong = |_| match text.starts_with("age1") {
-                true => EncryptionKeyError::Public { path, line },
-                false => invalid_key_error(&text, path, line),
+            let wrong = |_| {
+                if text.starts_with("age1") {
+                    EncryptionKeyError::Public { path, line }
+                } else {
+                    invalid_key_error(&text, path, line)
+                }
             };
             identities.push(key.map_err(wrong)?);
         }

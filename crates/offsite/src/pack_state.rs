@@ -1,7 +1,6 @@
 //! Tracks the state of a pack that the node has uploaded.
 
-use crate::format::ObjectLoss;
-use crate::format::{OffsiteKey, OffsiteRetention};
+use crate::format::{ObjectLoss, OffsiteKey, OffsiteRetention};
 use crate::remote_packs::PackListing;
 use crate::store::ObjectLockMode;
 use jiff::Timestamp;

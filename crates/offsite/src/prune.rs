@@ -181,10 +181,7 @@ fn prune_cluster(
             continue;
         }
         let name = key.to_string();
-        let removed = match dry_run {
-            true => Ok(()),
-            false => store.remove(&name),
-        };
+        let removed = if dry_run { Ok(()) } else { store.remove(&name) };
         match removed {
             Err(error) => {
                 if !matches!(error, StoreError::Refused { .. }) {

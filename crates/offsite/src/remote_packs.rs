@@ -1,7 +1,6 @@
 //! Lists the packs of a lineage in a store, and detects lost ones.
 
-pub use crate::format::ObjectLoss;
-use crate::format::{CompanionObject, Lineage, OffsiteKey, ROOT, format_key_time};
+use crate::format::{CompanionObject, Lineage, ObjectLoss, OffsiteKey, ROOT, format_key_time};
 use crate::store::{Store, StoreError, StoredObject};
 use jiff::Timestamp;
 use std::collections::HashMap;
@@ -17,13 +16,9 @@ impl PackListing {
             all.extend(store.list_from(&dir, &format_key_time(from))?);
         }
         check_archives(store, &mut all);
-        Ok(Self::new(all))
-    }
-
-    fn new(objects: Vec<StoredObject>) -> Self {
-        let objects = objects.into_iter();
+        let objects = all.into_iter();
         let objects = objects.map(|object| (object.name, (object.bytes, object.is_archived)));
-        PackListing(objects.collect())
+        Ok(PackListing(objects.collect()))
     }
 
     /// Returns why a pack is unusable, if it is. `key` is relative to `ROOT`.

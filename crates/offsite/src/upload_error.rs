@@ -3,9 +3,9 @@
 use crate::store::StoreError;
 use disk::regular_file::FileOpenError;
 use jiff::SignedDuration;
-use repository::directory::RepositoryError;
+use repository::directory::{RepositoryError, StoredBackup};
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -38,4 +38,20 @@ pub enum UploadError {
     Taken { store: String, name: String },
     #[error("the upload was interrupted and will resume on the next attempt")]
     Stopped,
+}
+
+impl UploadError {
+    pub(crate) fn backup(backup: &StoredBackup, problem: impl Into<String>) -> Self {
+        UploadError::Backup {
+            name: backup.name().into(),
+            problem: problem.into(),
+        }
+    }
+
+    pub(crate) fn state(dir: &Path) -> impl Fn(io::Error) -> Self + Copy {
+        move |source| UploadError::State {
+            dir: dir.into(),
+            source,
+        }
+    }
 }

@@ -4,10 +4,9 @@
 //! If the state is lost or corrupt, the node starts a new lineage with a full upload. That costs
 //! bandwidth, but never yields a wrong backup.
 
-use crate::format::ObjectLoss;
 use crate::format::{
-    BackupPackRanges, CoveredPeriods, Lineage, LineageId, OffsiteKey, OffsiteObjectKind,
-    OffsiteRetention, PackReferences, ReferencedPack, UNIT_BYTES, truncate_sha256,
+    BackupPackRanges, CoveredPeriods, Lineage, LineageId, ObjectLoss, OffsiteKey, OffsiteRetention,
+    PackReferences, ReferencedPack, UNIT_BYTES, truncate_sha256,
 };
 use crate::lifecycle::PrematureExpiryRule;
 use crate::pack_state::StoredPack;
@@ -20,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashSet};
 use std::fs::File;
 use std::io::{self, BufReader, Read};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use text::hex::hex;
 
 const FILE: &str = "state.json";
@@ -106,10 +105,7 @@ pub(crate) struct TrackedBackup {
 
 impl TrackedBackup {
     pub(crate) fn backed_up_at(&self) -> Option<Timestamp> {
-        match OffsiteKey::parse_relative(&self.manifest)?.kind {
-            OffsiteObjectKind::Manifest { backup, .. } => parse_backup_time(&backup),
-            OffsiteObjectKind::Pack { .. } => None,
-        }
+        parse_backup_time(&OffsiteKey::parse_relative(&self.manifest)?.into_backup_name()?)
     }
 
     pub(crate) fn is_manifest_corrupt(&self) -> bool {
@@ -128,7 +124,7 @@ pub(crate) struct ScrubTimes {
     pub(crate) read_at: Option<Timestamp>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct UploadState {
     version: u32,
     cluster: u64,
@@ -192,21 +188,7 @@ impl UploadState {
             lineage,
             hash_key: hex(&hash_key),
             recipients: recipients.into(),
-            marks: CoveredPeriods::default(),
-            packs: BTreeMap::new(),
-            lost: BTreeMap::new(),
-            copies: Vec::new(),
-            key_since: None,
-            checked: ScrubTimes::default(),
-            left_behind: BTreeMap::new(),
-            other_server: None,
-            early_rule: None,
-            newest_pack: 0,
-            files: BTreeMap::new(),
-            begun: BTreeMap::new(),
-            writing: None,
-            last: None,
-            life: None,
+            ..UploadState::default()
         })
     }
 
@@ -452,7 +434,7 @@ impl UnitEntryWriter {
     pub(crate) fn new(dir: &Path) -> io::Result<Self> {
         let name = format!("{UNITS_PREFIX}{:016x}", random_id()?);
         Ok(UnitEntryWriter {
-            file: durable_file::create(&PathBuf::from(dir).join(&name))?,
+            file: durable_file::create(&dir.join(&name))?,
             name,
             buffer: Vec::with_capacity(BUFFER_BYTES + ENTRY_BYTES),
             hasher: blake3::Hasher::new(),
@@ -463,10 +445,10 @@ impl UnitEntryWriter {
     pub(crate) fn add(&mut self, entry: UnitEntry) -> io::Result<()> {
         self.buffer.extend_from_slice(&entry.bytes());
         self.units += 1;
-        match self.buffer.len() >= BUFFER_BYTES {
-            true => self.flush(),
-            false => Ok(()),
+        if self.buffer.len() >= BUFFER_BYTES {
+            self.flush()?;
         }
+        Ok(())
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -266,13 +266,15 @@ impl Budget {
         if !lasts(MIN_BLOCKED_DURATION) {
             return None;
         }
-        let reason = match is_permanent {
-            true if *pods == 1 => "it requires its only pod to remain available".into(),
-            true => format!("it requires all {pods} of its pods to remain available"),
-            false => format!(
+        let reason = if !is_permanent {
+            format!(
                 "it has had too few ready pods for the last {}h",
                 lasted.unwrap_or_default().as_hours()
-            ),
+            )
+        } else if *pods == 1 {
+            "it requires its only pod to remain available".into()
+        } else {
+            format!("it requires all {pods} of its pods to remain available")
         };
         let kubectl = |program| ShellCommand::new(program).arg(name).option("-n", namespace);
         let describe = kubectl("kubectl describe pdb");
@@ -307,9 +309,10 @@ impl Budget {
             subject: format!("{namespace}/{name}"),
             blocks: drains_nodes(upgrade) && is_certain,
             breaks: FailurePhase::During,
-            certainty: match is_certain {
-                true => Certainty::Certain,
-                false => Certainty::Possible,
+            certainty: if is_certain {
+                Certainty::Certain
+            } else {
+                Certainty::Possible
             },
             problem: format!(
                 "PodDisruptionBudget {namespace}/{name} blocks all evictions because \

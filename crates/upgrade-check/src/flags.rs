@@ -32,12 +32,11 @@ struct SettingLocation {
 
 impl SettingLocation {
     fn advice(&self) -> String {
-        let then = match self.is_file {
-            true => {
-                " This check reads the file from the most recent backup, so run `kubectl \
-                 lifeboat backup` after editing it."
-            }
-            false => "",
+        let then = if self.is_file {
+            " This check reads the file from the most recent backup, so run `kubectl \
+             lifeboat backup` after editing it."
+        } else {
+            ""
         };
         format!("Remove these settings from {}.{then}", self.name)
     }
@@ -306,13 +305,12 @@ fn parse_rancher_config(path: &str, text: &str, node: &str) -> Vec<ComponentArgs
 impl ComponentArgs {
     fn flags_finding(&self, upgrade: &Upgrade) -> Option<UpgradeFinding> {
         let is_etcd = self.component == ETCD;
-        let ends = |name: &str| match is_etcd {
-            true => {
+        let ends = |name: &str| {
+            if is_etcd {
                 let since = releases().etcd_flags.get(name)?;
                 let comes = upgrade.installs_etcd(*since) == InstallsEtcd::Yes;
                 comes.then(|| format!("{}.{}", since.0, since.1))
-            }
-            false => {
+            } else {
                 let flag = format!("{name} {}", self.component);
                 let since = releases().flags.get(flag.as_str())?;
                 upgrade.crosses(*since).then(|| format!("1.{since}"))
@@ -348,15 +346,16 @@ impl ComponentArgs {
                 FailurePhase::During
             },
             certainty: Certainty::Certain,
-            problem: match is_in_file {
-                true => format!(
+            problem: if is_in_file {
+                format!(
                     "The target version of {component} no longer supports these flags and \
                      will ignore them: {names}."
-                ),
-                false => format!(
+                )
+            } else {
+                format!(
                     "The target version of {component} will fail to start because it no longer \
                      supports these flags: {names}."
-                ),
+                )
             },
             advice,
             commands: vec![self.place.command.clone()],

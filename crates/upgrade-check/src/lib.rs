@@ -4,11 +4,11 @@
 //! checks keep only counts and a few names, so memory use does not grow with the cluster.
 //!
 //! - `check`: streams the objects through the checks.
-//! - `etcd`, `flags`, `stored`, `legacy_crds`, `webhooks`, `policies`, `nodes`, `budgets`,
-//!   `volumes`, `certificates`, `writers`: the checks, by topic.
+//! - `etcd`, `flags`, `storage_versions`, `legacy_crds`, `webhooks`, `policies`, `nodes`,
+//!   `disruption_budgets`, `volumes`, `certificates`, `removed_api_clients`: the checks, by topic.
 //! - `releases`: what each Kubernetes and etcd release removes.
 //! - `version`, `upgrade`: the current and target versions.
-//! - `finding`, `answer`: the results.
+//! - `finding`, `report`: the results.
 
 mod certificates;
 mod check;

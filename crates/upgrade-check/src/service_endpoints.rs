@@ -3,6 +3,7 @@
 use crate::observed_object::{ObservedObject, array_at, truncate_name};
 use serde_json::Value;
 use std::collections::BTreeMap;
+use text::shell::ShellCommand;
 
 /// More webhooks than an API server could handle.
 const MAX_SERVICES: usize = 10_000;
@@ -100,6 +101,12 @@ pub(crate) struct ServiceRef {
 }
 
 impl ServiceRef {
+    pub(crate) fn get_pods_command(&self) -> ShellCommand {
+        ShellCommand::new("kubectl")
+            .option("-n", &self.namespace)
+            .literal("get pods")
+    }
+
     pub(crate) fn from_json(value: Option<&Value>) -> Option<Self> {
         let text = |name| Some(truncate_name(value?.get(name)?.as_str()?));
         Some(ServiceRef {

@@ -163,8 +163,8 @@ fn built_in_finding(
     };
     let save = |get| export_command(get, &resource, is_namespaced);
     let delete = in_all_namespaces("kubectl delete", &resource, is_namespaced).flag("--all");
-    let (advice, commands) = match is_lost {
-        _ if is_now => (
+    let (advice, commands) = if is_now {
+        (
             "The API server can neither read nor delete these objects. Export them with \
              `kubectl lifeboat get` and confirm that the exported file is complete. Then \
              delete their keys with etcdctl. This check lists only a few objects at a time, so \
@@ -175,8 +175,9 @@ fn built_in_finding(
                 etcdctl_delete_commands(&resource, objects, upgrade, node),
             ]
             .concat(),
-        ),
-        true => (
+        )
+    } else if is_lost {
+        (
             format!(
                 "These objects cannot be migrated in place because Kubernetes 1.{} does not \
                  serve a newer API version. Export and delete them before the upgrade, then \
@@ -184,13 +185,14 @@ fn built_in_finding(
                 since - 1
             ),
             vec![save("kubectl get").and(delete).into()],
-        ),
-        false => (
+        )
+    } else {
+        (
             "Write these objects back unchanged so that the API server stores them in a supported \
              API version."
                 .into(),
             vec![rewrite_command(&resource, is_namespaced).into()],
-        ),
+        )
     };
     Some(UpgradeFinding {
         check: UNREADABLE_OBJECTS.into(),
@@ -291,21 +293,22 @@ impl Crd {
             .and(ShellCommand::new("sleep 10"))
             .and(rewrite_command(name, self.is_namespaced))
             .and(patch(vec![removed; versions.len()]));
-        let (advice, commands) = match self.has_converter {
-            true => (
+        let (advice, commands) = if self.has_converter {
+            (
                 "Export the objects with the command below. Then reinstall the last release of \
                  the operator that still defines the old API version. Its conversion webhook is \
                  needed to read the objects. Finally, rewrite all objects in the current storage \
                  version.",
                 vec![save.into()],
-            ),
-            false => (
+            )
+        } else {
+            (
                 "Export the objects with `kubectl lifeboat get` and compare them with the CRD \
                  schema. Then run the `kubectl patch` command below, which temporarily adds the \
                  missing versions back to the CRD and rewrites all objects. Rewriting drops any \
                  fields that the schema does not define, including renamed fields.",
                 vec![save.into(), mend.into()],
-            ),
+            )
         };
         UpgradeFinding {
             check: UNREADABLE_CUSTOM_RESOURCES.into(),
@@ -347,17 +350,18 @@ impl Crd {
             blocks: false,
             breaks: FailurePhase::After,
             certainty: Certainty::Possible,
-            problem: match is_recorded {
-                false => format!(
-                    "{numbers}. This version is not listed in the CRD's \
-                     `status.storedVersions`, so a CRD update could remove it, leaving the \
-                     API server unable to list any of these objects."
-                ),
-                true => format!(
+            problem: if is_recorded {
+                format!(
                     "{numbers}. The CRD no longer serves this version but still lists it in \
                      `status.storedVersions`, so any CRD update that removes the version will \
                      be rejected."
-                ),
+                )
+            } else {
+                format!(
+                    "{numbers}. This version is not listed in the CRD's \
+                     `status.storedVersions`, so a CRD update could remove it, leaving the \
+                     API server unable to list any of these objects."
+                )
             },
             advice: "Export the objects to a file, rewrite them in the current storage version, \
                  and remove all other versions from `status.storedVersions`. Any fields \
@@ -390,12 +394,7 @@ impl Crd {
                  older version, but the conversion webhook Service {service} {problem}."
             ),
             advice: "Fix the conversion webhook. To check its pods:".into(),
-            commands: vec![
-                ShellCommand::new("kubectl")
-                    .option("-n", &service.namespace)
-                    .literal("get pods")
-                    .into(),
-            ],
+            commands: vec![service.get_pods_command().into()],
         });
     }
 }

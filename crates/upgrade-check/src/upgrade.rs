@@ -43,7 +43,7 @@ impl Upgrade {
         self.from.minor < minor && minor <= self.to.minor
     }
 
-    /// Like `passes`, but starting from the oldest kubelet.
+    /// Like `crosses`, but starting from the oldest kubelet.
     pub(crate) fn kubelet_crosses(&self, minor: u32) -> bool {
         self.oldest_kubelet < minor && minor <= self.to.minor
     }

@@ -224,19 +224,14 @@ impl Webhooks {
         out: &mut Vec<UpgradeFinding>,
     ) {
         for hook in &self.all {
-            let needed = hook
-                .covers
-                .first()
-                .and_then(|index| REQUIRED_WRITES.get(*index));
-            let (
-                Some(problem),
-                Some(RequiredWrite {
-                    then, namespace, ..
-                }),
-            ) = (describe_problem(backends.state(&hook.service)), needed)
-            else {
+            let first = hook.covers.first();
+            let Some(needed) = first.and_then(|index| REQUIRED_WRITES.get(*index)) else {
                 continue;
             };
+            let Some(problem) = describe_problem(backends.state(&hook.service)) else {
+                continue;
+            };
+            let then = needed.then;
             let Webhook {
                 kind,
                 configuration,
@@ -246,22 +241,18 @@ impl Webhooks {
                 has_conditions,
                 ..
             } = hook;
-            let but = match has_conditions {
-                true => {
-                    " However, the webhook's match conditions, which this check does not \
-                     evaluate, may exempt the affected requests."
-                }
-                false => "",
+            let but = if *has_conditions {
+                " However, the webhook's match conditions, which this check does not \
+                 evaluate, may exempt the affected requests."
+            } else {
+                ""
             };
             out.push(UpgradeFinding {
                 check: WEBHOOKS.into(),
                 subject: format!("{kind}/{configuration} {name}"),
-                blocks: !has_conditions && *namespace != Some(ANY_NAMESPACE),
+                blocks: !has_conditions && needed.namespace != Some(ANY_NAMESPACE),
                 breaks: FailurePhase::During,
-                certainty: match has_conditions {
-                    true => Certainty::Possible,
-                    false => Certainty::Likely,
-                },
+                certainty: if *has_conditions { Certainty::Possible } else { Certainty::Likely },
                 problem: format!(
                     "Webhook {name} fails closed (failurePolicy: Fail), and its Service \
                      {service} {problem}. {then}.{but}"
@@ -295,9 +286,7 @@ impl Webhooks {
             };
             let command = match state {
                 BackendState::NoService => ShellCommand::new("kubectl delete apiservice").arg(name),
-                _ => ShellCommand::new("kubectl")
-                    .option("-n", &service.namespace)
-                    .literal("get pods"),
+                _ => service.get_pods_command(),
             };
             out.push(UpgradeFinding {
                 check: API_SERVICES.into(),

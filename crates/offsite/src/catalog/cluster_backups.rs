@@ -1,6 +1,6 @@
 //! Groups the off-site backups of individual nodes into backups of a cluster.
 
-use crate::download::backup::OffsiteBackup;
+use crate::catalog::backups::OffsiteBackup;
 use jiff::SignedDuration;
 use repository::directory::parse_backup_time;
 

@@ -1,9 +1,8 @@
 //! Groups off-site backups by cluster backup, with their restorability and previous cluster.
 
+use crate::catalog::backups::OffsiteBackup;
 use crate::catalog::cluster_backups::{final_backup_of_incarnation, group_by_cluster_backup};
 use crate::catalog::restorability::{MAX_LINEAGES, Restorability, check_restorability};
-use crate::download::backup::{OffsiteBackup, load_manifest};
-use crate::encryption::Identities;
 use crate::format::{OffsiteKey, last_backups_of_lost_clusters};
 use crate::store::{Store, StoreError};
 use jiff::Timestamp;
@@ -50,12 +49,11 @@ impl CheckedBackups {
         })
     }
 
-    /// Groups the backups, newest first. `identities` decrypt the creation times of previous
-    /// clusters.
+    /// Groups the backups, newest first. `load_metadata` provides the creation times of
+    /// previous clusters.
     pub fn into_backups(
         self,
-        store: &dyn Store,
-        identities: Option<&Identities>,
+        load_metadata: impl Fn(&OffsiteKey) -> Option<BackupMetadata>,
     ) -> Vec<ClusterBackup> {
         let CheckedBackups {
             copies, conditions, ..
@@ -65,7 +63,7 @@ impl CheckedBackups {
             copy.key.is_final_backup() || lost.get(&copy.key.holder) == Some(&&copy.key)
         };
         let last: Vec<_> = copies.iter().filter(is_last).cloned().collect();
-        let former = previous_clusters(&last, store, identities);
+        let former = previous_clusters(&last, load_metadata);
         group_by_cluster_backup(copies)
             .into_iter()
             .filter_map(|backup| ClusterBackup::new(backup, &former, &conditions))
@@ -120,17 +118,12 @@ pub struct PreviousCluster {
 }
 
 /// Describes the previous clusters, each paired with its last off-site backup.
-fn previous_clusters<'c>(
-    last: &'c [OffsiteBackup],
-    store: &dyn Store,
-    identities: Option<&Identities>,
-) -> Vec<(&'c OffsiteBackup, PreviousCluster)> {
+fn previous_clusters(
+    last: &[OffsiteBackup],
+    load_metadata: impl Fn(&OffsiteKey) -> Option<BackupMetadata>,
+) -> Vec<(&OffsiteBackup, PreviousCluster)> {
     let described = last.iter().filter_map(|copy| {
-        let can_read = identities.is_some() || !copy.key.encrypted;
-        let read = can_read.then(|| load_manifest(store, &copy.key, identities, None).ok());
-        let record = read
-            .flatten()
-            .and_then(|read| BackupMetadata::from_json(read.head.record.as_bytes()).ok());
+        let record = load_metadata(&copy.key);
         let former = PreviousCluster {
             created_at: record.and_then(|record| record.cluster?.created_at),
             ended_at: parse_backup_time(&copy.backup)?,

@@ -1,8 +1,9 @@
 //! Determines whether backups are restorable by comparing their pack references with a listing.
 
-use crate::download::backup::{MAX_MANIFEST_BYTES, OffsiteBackup};
-use crate::format::ObjectLoss;
-use crate::format::{CompanionObject, Lineage, OffsiteKey, PackReferences, ROOT, short_sha256};
+use crate::catalog::backups::{MAX_MANIFEST_BYTES, OffsiteBackup};
+use crate::format::{
+    CompanionObject, Lineage, ObjectLoss, OffsiteKey, PackReferences, ROOT, short_sha256,
+};
 use crate::remote_packs::PackListing;
 use crate::store::{Store, StoreError};
 use jiff::Timestamp;
@@ -91,9 +92,12 @@ pub fn check_restorability(
             known.insert(&copy.key, found.unwrap_or(Restorability::Unknown));
         }
     }
-    let of = |copy: &OffsiteBackup| match PackReferences::is_truncated(copy.bytes) {
-        true => Some(Restorability::Lost(ObjectLoss::Damaged)),
-        false => known.get(&copy.key).copied(),
+    let of = |copy: &OffsiteBackup| {
+        if PackReferences::is_truncated(copy.bytes) {
+            Some(Restorability::Lost(ObjectLoss::Damaged))
+        } else {
+            known.get(&copy.key).copied()
+        }
     };
     let all = copies.iter();
     let found = all

@@ -1,117 +1,29 @@
-//! Lists off-site backups and downloads them. A download is verified before it is renamed to an
-//! ordinary backup directory.
+//! Downloads an off-site backup, and verifies it before renaming it to an ordinary backup
+//! directory.
 
-use crate::catalog::creation_times::{estimate_creation_times, upload_time_if_name_is_ahead};
-use crate::catalog::filter::OffsiteFilter;
+use crate::catalog::backups::{MAX_MANIFEST_BYTES, OffsiteBackup};
 use crate::download::error::FetchError;
 use crate::download::incoming_file::{IncomingFile, write_error};
 use crate::download::packs::{get_object, read_packs};
 use crate::encryption::{Identities, OffsiteDecodeError, decode_object};
-use crate::format::ObjectLoss;
 use crate::format::{
-    CompanionObject, Manifest, ManifestPack, OffsiteKey, OffsiteObjectKind, ROOT, from_hex,
+    CompanionObject, Manifest, ManifestPack, ObjectLoss, OffsiteKey, ROOT, from_hex,
 };
 use crate::remote_packs::{PackListing, mark_corrupt};
-use crate::store::{Store, StoreError};
+use crate::store::Store;
 use crate::upload_state::UnitHashKey;
 use disk::durable_file;
 use disk::progress::ProgressMonitor;
-use jiff::Timestamp;
 use policy::metadata::BackupMetadata;
-use repository::directory::block_hashes;
-use repository::directory::{Repository, format_backup_name};
+use repository::directory::{Repository, block_hashes};
 use repository::logbook::file;
 use repository::transfer::{IncomingBackup, select_backup};
 use repository::verify::report::VerifyReport;
 use ring::digest::{SHA256, digest};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use text::hex::hex;
-
-/// Far larger than the manifest of the largest possible etcd database.
-pub(crate) const MAX_MANIFEST_BYTES: u64 = 32 << 20;
-
-/// An off-site backup, as described by a listing.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct OffsiteBackup {
-    pub key: OffsiteKey,
-    /// The name of the backup.
-    pub backup: String,
-    pub revision: i64,
-    /// The creation time, formatted as a backup name.
-    pub made: String,
-    /// The upload time, if the backup's name is in the future.
-    pub arrived_at: Option<Timestamp>,
-    /// The size of the manifest.
-    pub bytes: u64,
-    /// Whether the manifest has a corruption marker.
-    pub is_marked: bool,
-    /// The etcd member ID, if it was looked up.
-    pub member: Option<String>,
-    /// The fingerprint of the Kubernetes cluster, if it was looked up and is known.
-    pub cluster: Option<String>,
-}
-
-pub struct OffsiteListing {
-    /// Newest first.
-    pub copies: Vec<OffsiteBackup>,
-    /// Manifests that are absent although their pack references exist.
-    pub missing: BTreeSet<OffsiteKey>,
-}
-
-/// Lists the backups in a store, newest first.
-pub fn list_backups(
-    store: &dyn Store,
-    whose: &OffsiteFilter<'_>,
-) -> Result<Vec<OffsiteBackup>, StoreError> {
-    Ok(list_backups_and_missing(store, whose)?.copies)
-}
-
-/// Lists the backups in a store, and the manifests that are missing.
-pub fn list_backups_and_missing(
-    store: &dyn Store,
-    whose: &OffsiteFilter<'_>,
-) -> Result<OffsiteListing, StoreError> {
-    let mut found = Vec::new();
-    let mut missing = BTreeSet::new();
-    let mut marked = BTreeSet::new();
-    for dir in whose.manifest_dirs(store)? {
-        for object in store.list(&dir)? {
-            marked.extend(CompanionObject::Damaged.parse_subject(&object.name));
-            missing.extend(CompanionObject::Needs.parse_subject(&object.name));
-            if let Ok(key) = object.name.parse::<OffsiteKey>() {
-                found.push((key, object));
-            }
-        }
-    }
-    let written = found.iter().map(|(key, object)| (key, object.written_at));
-    let made = estimate_creation_times(written, Timestamp::now());
-    let copies = found.iter().filter_map(|(key, object)| {
-        let OffsiteObjectKind::Manifest { backup, revision } = key.kind.clone() else {
-            return None;
-        };
-        let made = made.get(key)?.clone();
-        Some(OffsiteBackup {
-            arrived_at: upload_time_if_name_is_ahead(&backup, object.written_at)
-                .filter(|at| format_backup_name(*at) == made),
-            made,
-            bytes: object.bytes,
-            member: None,
-            cluster: None,
-            is_marked: marked.contains(key),
-            key: key.clone(),
-            backup,
-            revision,
-        })
-    });
-    let mut copies: Vec<_> = copies.collect();
-    copies.sort_by(|a, b| (&b.made, &b.backup, &b.key).cmp(&(&a.made, &a.backup, &a.key)));
-    for copy in &copies {
-        missing.remove(&copy.key);
-    }
-    Ok(OffsiteListing { copies, missing })
-}
 
 /// Downloads, decrypts and authenticates a manifest. Marks it if it is corrupt.
 pub fn load_manifest(
@@ -149,7 +61,7 @@ pub fn load_manifest(
     }
 }
 
-/// Like `manifest`, but also tries to delete a false corruption marker. After a disaster, no node
+/// Like `load_manifest`, but also tries to delete a false corruption marker. After a disaster, no node
 /// is left to do that.
 pub(crate) fn load_manifest_and_unmark(
     store: &dyn Store,
@@ -162,6 +74,19 @@ pub(crate) fn load_manifest_and_unmark(
         let _ = store.remove(&CompanionObject::Damaged.name(&copy.key.to_string()));
     }
     Ok(manifest)
+}
+
+/// Returns the metadata of a backup, or `None` if its manifest cannot be read.
+pub fn load_metadata(
+    store: &dyn Store,
+    key: &OffsiteKey,
+    identities: Option<&Identities>,
+) -> Option<BackupMetadata> {
+    if key.encrypted && identities.is_none() {
+        return None;
+    }
+    let manifest = load_manifest(store, key, identities, None).ok()?;
+    BackupMetadata::from_json(manifest.head.record.as_bytes()).ok()
 }
 
 fn read_manifest(

@@ -1,8 +1,7 @@
 //! Defines the errors of a download.
 
 use crate::encryption::OffsiteDecodeError;
-use crate::format::ManifestError;
-use crate::format::ObjectLoss;
+use crate::format::{ManifestError, ObjectLoss};
 use crate::store::StoreError;
 use policy::metadata::MetadataError;
 use repository::transfer::TransferError;
@@ -79,12 +78,11 @@ pub enum FetchError {
 }
 
 fn repair_hint(is_marked: bool) -> &'static str {
-    match is_marked {
-        true => "The node will resend the affected data with its next upload",
-        false => {
-            "Delete the corrupt object so that new backups do not reuse it. The node will then \
-             resend the data with its next upload"
-        }
+    if is_marked {
+        "The node will resend the affected data with its next upload"
+    } else {
+        "Delete the corrupt object so that new backups do not reuse it. The node will then \
+         resend the data with its next upload"
     }
 }
 
@@ -92,21 +90,15 @@ impl FetchError {
     /// Returns whether a part of this backup is missing or corrupt in the store.
     #[must_use]
     pub fn is_lost(&self) -> bool {
-        let is_damaged =
-            |source: &OffsiteDecodeError| matches!(source, OffsiteDecodeError::Damaged(_));
         match self {
-            FetchError::Open { source, .. } => is_damaged(source),
+            FetchError::Open { source, .. } => matches!(source, OffsiteDecodeError::Damaged(_)),
             error => error.is_backup_specific(),
         }
     }
 
     #[must_use]
     pub fn needs_other_key(&self) -> bool {
-        let source = match self {
-            FetchError::Open { source, .. } => source,
-            _ => return false,
-        };
-        matches!(source, OffsiteDecodeError::OtherKey)
+        matches!(self, FetchError::Open { source, .. } if matches!(source, OffsiteDecodeError::OtherKey))
     }
 
     /// Returns whether the error is specific to this upload, so that another one may be restorable.

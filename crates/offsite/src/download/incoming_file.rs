@@ -137,6 +137,7 @@ struct HashedPiece {
 }
 
 /// The hashers other than SHA-256.
+#[derive(Default)]
 struct SecondaryHashers {
     units: blake3::Hasher,
     blocks: block_hashes::BlockHasher,
@@ -149,10 +150,7 @@ impl SecondaryHashers {
         pieces: &Receiver<HashedPiece>,
         emptied: &Sender<Vec<u8>>,
     ) -> Self {
-        let mut others = SecondaryHashers {
-            units: blake3::Hasher::new(),
-            blocks: block_hashes::BlockHasher::default(),
-        };
+        let mut others = SecondaryHashers::default();
         for HashedPiece { buffer, is_stored } in pieces {
             others.blocks.update(&buffer);
             for unit in buffer.chunks(UNIT_BYTES) {

@@ -119,10 +119,10 @@ impl PackProgress<'_> {
 
     /// Reports progress. Fails if the download was canceled.
     pub(crate) fn report_progress(&self, bytes: u64) -> Result<(), FetchError> {
-        match self.monitor.advance(bytes).is_break() {
-            true => Err(FetchError::Stopped),
-            false => Ok(()),
+        if self.monitor.advance(bytes).is_break() {
+            return Err(FetchError::Stopped);
         }
+        Ok(())
     }
 }
 
@@ -197,10 +197,11 @@ fn read_pack(
     };
     let is_encrypted = OffsiteKey::parse_relative(&pack.key).is_some_and(|key| key.encrypted);
     let mut content = decode_object(&object, is_encrypted, identities).map_err(open_error)?;
+    let corrupt = |problem: &str| open_error(OffsiteDecodeError::Damaged(problem.into()));
     let mut read = |units: u64, buffer: &mut Vec<u8>| {
         buffer.resize(units as usize * UNIT_BYTES, 0);
         let read = content.read_exact(buffer);
-        read.map_err(|error| open_error(OffsiteDecodeError::Damaged(error.to_string())))
+        read.map_err(|error| corrupt(&error.to_string()))
     };
     let mut buffer = Vec::new();
     // Two files can share a unit, which is then still in the buffer.
@@ -212,17 +213,13 @@ fn read_pack(
             while wanted >= end {
                 let units = BUFFER_UNITS.min(pack.units.saturating_sub(end));
                 if units == 0 {
-                    return Err(open_error(OffsiteDecodeError::Damaged(
-                        "the pack is truncated".into(),
-                    )));
+                    return Err(corrupt("the pack is truncated"));
                 }
                 read(units, &mut buffer)?;
                 (start, end) = (end, end + units);
             }
             let Some(skipped) = wanted.checked_sub(start) else {
-                return Err(open_error(OffsiteDecodeError::Damaged(
-                    "the pack has overlapping extents".into(),
-                )));
+                return Err(corrupt("the pack has overlapping extents"));
             };
             let units = (extent.units - done).min(end - wanted);
             let from = skipped as usize * UNIT_BYTES;

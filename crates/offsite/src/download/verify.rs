@@ -1,7 +1,8 @@
 //! Verifies an off-site backup against its manifest without writing to disk.
 
+use crate::catalog::backups::{OffsiteBackup, list_backups};
 use crate::catalog::filter::OffsiteFilter;
-use crate::download::backup::{OffsiteBackup, list_backups, load_manifest_and_unmark};
+use crate::download::backup::load_manifest_and_unmark;
 use crate::download::error::FetchError;
 use crate::download::packs::read_packs;
 use crate::encryption::Identities;

@@ -2,6 +2,10 @@
 
 use etcd_file::wire::{varint, write_varint};
 
+/// The size of a unit, the smallest part of a file that is uploaded. It equals etcd's database page
+/// size on common hardware.
+pub const UNIT_BYTES: usize = 4096;
+
 /// A run of units that are consecutive both in the file and in a pack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Extent {

@@ -1,7 +1,6 @@
 //! Encodes the signed manifest, which maps the files of a backup to units in packs.
 
-use super::extents::{self, Extent};
-use super::unit::UNIT_BYTES;
+use super::extents::{self, Extent, UNIT_BYTES};
 use crate::format::object_key::{OffsiteKey, OffsiteObjectKind};
 use ring::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
 use serde::{Deserialize, Serialize};

@@ -11,9 +11,8 @@ mod pack_references;
 mod previous_cluster;
 mod prune;
 mod retention;
-mod unit;
 
-pub use extents::{Extent, ExtentMapBuilder};
+pub use extents::{Extent, ExtentMapBuilder, UNIT_BYTES};
 pub use manifest::{Manifest, ManifestError, ManifestFile, ManifestHeader, ManifestPack, from_hex};
 pub use object_key::{
     Lineage, LineageId, OffsiteKey, OffsiteObjectKind, ROOT, format_key_time, parse_key_time,
@@ -27,4 +26,3 @@ pub use prune::{RequiredPacks, last_backups_of_lost_clusters, prunable_objects};
 pub use retention::{
     CoveredPeriods, OffsiteRetention, ParseOffsiteRetentionError, RetentionClass, UploadLifetime,
 };
-pub use unit::UNIT_BYTES;

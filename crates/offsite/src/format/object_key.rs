@@ -89,6 +89,14 @@ impl OffsiteKey {
         matches!(self.kind, OffsiteObjectKind::Manifest { .. })
     }
 
+    /// Returns the name of a manifest's backup, or `None` for a pack.
+    pub(crate) fn into_backup_name(self) -> Option<String> {
+        match self.kind {
+            OffsiteObjectKind::Manifest { backup, .. } => Some(backup),
+            OffsiteObjectKind::Pack { .. } => None,
+        }
+    }
+
     /// Returns the name relative to `ROOT`, as manifests store it.
     #[must_use]
     pub fn relative_name(&self) -> String {

@@ -14,7 +14,7 @@ const VERSION: u32 = 1;
 /// An object that accompanies another one, and is named after it with a suffix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CompanionObject {
-    /// Accompanies a manifest, and holds the [`Needs`] of its lineage.
+    /// Accompanies a manifest, and holds the [`PackReferences`] of its lineage.
     Needs,
     /// Marks a pack or a manifest that a reader found to be corrupt.
     Damaged,
@@ -62,8 +62,8 @@ pub struct PackReferences {
     /// The ID of the member that was backed up. Older versions omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub member: Option<String>,
-    /// The [`short_sha256`] the Kubernetes cluster's UID. etcd's cluster ID is no substitute, because it
-    /// is derived from addresses. Absent without Kubernetes and in older versions.
+    /// The [`short_sha256`] of the Kubernetes cluster's UID. etcd's cluster ID is no substitute,
+    /// because it is derived from addresses. Absent without Kubernetes and in older versions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<String>,
 }
@@ -76,7 +76,7 @@ pub struct ReferencedPack {
     /// When the pack was last uploaded or scrubbed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seen_at: Option<Timestamp>,
-    /// The [`short_sha256`] the uploaded object. Older versions omit it.
+    /// The [`short_sha256`] of the uploaded object. Older versions omit it.
     #[serde(default, rename = "sum", skip_serializing_if = "Option::is_none")]
     pub sha256: Option<String>,
     /// The problem that the last scrub found.
@@ -96,7 +96,7 @@ pub struct BackupPackRanges {
     /// The size of the manifest. Older versions omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bytes: Option<u64>,
-    /// The [`short_sha256`] the manifest.
+    /// The [`short_sha256`] of the manifest.
     #[serde(default, rename = "sum", skip_serializing_if = "Option::is_none")]
     pub sha256: Option<String>,
     /// Whether a scrub found the manifest to be corrupt.
@@ -109,7 +109,7 @@ fn is_false(value: &bool) -> bool {
     !value
 }
 
-/// The size of an object, and the [`short_sha256`] its content.
+/// The size of an object, and the [`short_sha256`] of its content.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ObjectChecksum {
     pub bytes: u64,

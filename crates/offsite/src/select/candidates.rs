@@ -1,7 +1,7 @@
 //! Assigns off-site backups to incarnations by metadata alone, because their data is not local.
 
+use crate::catalog::backups::OffsiteBackup;
 use crate::catalog::cluster_backups::{GROUP_WINDOW, can_share_history};
-use crate::download::backup::OffsiteBackup;
 use crate::format::LineageId;
 use policy::incarnation::{HistoryComparison, assign_incarnations};
 use policy::metadata::BackupMetadata;

@@ -1,7 +1,7 @@
 //! Determines whether clusters succeeded each other on the same nodes. A restore changes the
 //! cluster ID, but not the node names.
 
-use crate::download::backup::OffsiteBackup;
+use crate::catalog::backups::OffsiteBackup;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Returns whether all backups belong to one cluster across its restores and rebuilds.

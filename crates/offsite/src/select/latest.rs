@@ -1,8 +1,9 @@
 //! Resolves `latest` by the same rules as on a node, using the metadata in the manifests. Reads
 //! only the manifests that can distinguish incarnations.
 
+use crate::catalog::backups::OffsiteBackup;
 use crate::catalog::cluster_backups::GROUP_WINDOW;
-use crate::download::backup::{OffsiteBackup, load_manifest};
+use crate::download::backup::load_manifest;
 use crate::download::error::FetchError;
 use crate::encryption::Identities;
 use crate::select::candidates::{is_other_cluster, is_superseded, to_candidates};

@@ -1,10 +1,10 @@
 //! Detects off-site backups with more recent data than the selected one. A failure to list them
 //! does not prevent the download.
 
+use crate::catalog::backups::{OffsiteBackup, list_backups};
 use crate::catalog::cluster_backups::is_other_cluster;
 use crate::catalog::filter::{OffsiteFilter, list_clusters_with_nodes};
 use crate::catalog::restorability::check_restorability;
-use crate::download::backup::{OffsiteBackup, list_backups};
 use crate::format::{OffsiteKey, OffsiteObjectKind};
 use crate::select::notice::{NoticeSink, SelectionNotice};
 use crate::select::stale_members::{find_newer_on_other_node, nearest_with_higher_revision};

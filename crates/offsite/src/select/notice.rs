@@ -1,6 +1,6 @@
 //! Defines the notes and warnings that arise while an off-site backup is selected and downloaded.
 
-use crate::download::backup::OffsiteBackup;
+use crate::catalog::backups::OffsiteBackup;
 use crate::download::error::FetchError;
 use crate::store::StoreError;
 use std::path::Path;

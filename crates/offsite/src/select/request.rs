@@ -1,10 +1,11 @@
 //! Selects the off-site backup that the user asked for and downloads it, falling back to older
 //! backups if the newest one is lost.
 
+use crate::catalog::backups::{OffsiteBackup, OffsiteListing, list_backups_and_missing};
 use crate::catalog::cluster_backups::{GROUP_WINDOW, group_by_cluster_backup, is_other_cluster};
 use crate::catalog::filter::OffsiteFilter;
 use crate::catalog::restorability::check_restorability;
-use crate::download::backup::{OffsiteBackup, OffsiteListing, fetch, list_backups_and_missing};
+use crate::download::backup::fetch;
 use crate::download::error::FetchError;
 use crate::encryption::Identities;
 use crate::format::Lineage;

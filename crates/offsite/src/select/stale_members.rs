@@ -1,7 +1,7 @@
 //! Detects nodes whose backups have older data than the others: a node that failed early, or a
 //! partitioned member that keeps backing up its stale data. All inputs are newest first.
 
-use crate::download::backup::OffsiteBackup;
+use crate::catalog::backups::OffsiteBackup;
 use jiff::SignedDuration;
 use repository::directory::parse_backup_time;
 use std::collections::{BTreeMap, BTreeSet};

@@ -37,31 +37,24 @@ impl DirectoryStore {
 
     /// Fails if the disk or share is not mounted. It must not look empty or be written to.
     fn check_root(&self, what: &'static str) -> Result<(), StoreError> {
-        match std::fs::read_dir(&self.root) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                return Err(StoreError::Failed {
-                    store: self.name(),
-                    what,
-                    name: "backups".into(),
-                    problem: "the directory does not exist; mount the disk or create the directory"
-                        .into(),
-                });
-            }
-            listed => listed
-                .map(drop)
-                .map_err(self.map_io_error(what, "backups"))?,
+        let failed = |problem: &str| StoreError::Failed {
+            store: self.name(),
+            what,
+            name: "backups".into(),
+            problem: problem.into(),
+        };
+        let io_error = self.map_io_error(what, "backups");
+        let listed = none_if_missing(std::fs::read_dir(&self.root)).map_err(&io_error)?;
+        if listed.is_none() {
+            return Err(failed(
+                "the directory does not exist; mount the disk or create the directory",
+            ));
         }
-        let device = self
-            .root
-            .metadata()
-            .map_err(self.map_io_error(what, "backups"))?;
-        if *self.device.get_or_init(|| device.dev()) != device.dev() {
-            return Err(StoreError::Failed {
-                store: self.name(),
-                what,
-                name: "backups".into(),
-                problem: "the disk was unmounted or replaced during the operation".into(),
-            });
+        let device = self.root.metadata().map_err(&io_error)?.dev();
+        if *self.device.get_or_init(|| device) != device {
+            return Err(failed(
+                "the disk was unmounted or replaced during the operation",
+            ));
         }
         Ok(())
     }

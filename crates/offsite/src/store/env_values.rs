@@ -93,14 +93,16 @@ pub(super) fn check_url(name: &str, value: &str) -> Result<(), InvalidVariable> 
         return Ok(());
     }
     // The text before an @ can be a password.
-    let shown: String = match value.contains('@') {
-        true => "not a valid URL".into(),
-        false => format!("{value:.100?}, which is not a valid URL"),
+    let shown: String = if value.contains('@') {
+        "not a valid URL".into()
+    } else {
+        format!("{value:.100?}, which is not a valid URL")
     };
     let host = value.split("://").last().unwrap_or_default();
-    let example = match is_url(&format!("https://{host}")) && !host.contains('@') {
-        true => format!("https://{host}, or http://{host} if the server does not use TLS"),
-        false => "a URL such as https://minio.example:9000".into(),
+    let example = if is_url(&format!("https://{host}")) && !host.contains('@') {
+        format!("https://{host}, or http://{host} if the server does not use TLS")
+    } else {
+        "a URL such as https://minio.example:9000".into()
     };
     Err(InvalidVariable(format!("{name} is {shown}; use {example}")))
 }

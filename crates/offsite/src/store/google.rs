@@ -2,6 +2,7 @@
 
 use super::http::retry_config;
 use super::object_store::BucketClients;
+use super::proxy::BoxError;
 use super::settings::StoreVariables;
 use crate::store::cloud_options::{BucketClientError, BucketClientOptions};
 use ::object_store::client::{
@@ -119,14 +120,9 @@ impl CredentialProvider for GceMetadataCredentials {
     }
 }
 
-/// Why the metadata server provided no access token.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-struct TokenError(String);
-
 impl GceMetadataCredentials {
     /// <https://cloud.google.com/compute/docs/access/authenticate-workloads>
-    async fn fetch_token(&self) -> Result<(Arc<GcpCredential>, Duration), TokenError> {
+    async fn fetch_token(&self) -> Result<(Arc<GcpCredential>, Duration), BoxError> {
         #[derive(Deserialize)]
         struct Token {
             access_token: String,
@@ -134,20 +130,15 @@ impl GceMetadataCredentials {
         }
         let request: HttpRequest = http::Request::get(&self.url)
             .header("Metadata-Flavor", "Google")
-            .body(HttpRequestBody::empty())
-            .map_err(|error| TokenError(error.to_string()))?;
-        let answer = self.client.execute(request).await;
-        let answer = answer.map_err(|error| TokenError(error.to_string()))?;
+            .body(HttpRequestBody::empty())?;
+        let answer = self.client.execute(request).await?;
         if !answer.status().is_success() {
-            return Err(TokenError(answer.status().to_string()));
+            return Err(answer.status().to_string().into());
         }
         let body = Limited::new(answer.into_body(), MAX_TOKEN_BYTES);
-        let body = body
-            .collect()
-            .await
-            .map_err(|error| TokenError(error.to_string()))?;
+        let body = body.collect().await?;
         let token: Token = serde_json::from_slice(&body.to_bytes())
-            .map_err(|_| TokenError("the response contains no token".to_string()))?;
+            .map_err(|_| "the response contains no token")?;
         let lasts = Duration::from_secs(token.expires_in.min(24 * 3600));
         let bearer = token.access_token;
         Ok((Arc::new(GcpCredential { bearer }), lasts))

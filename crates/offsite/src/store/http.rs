@@ -29,7 +29,7 @@ use rustls::pki_types::pem::PemObject;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::time::{Instant, Sleep, sleep_until};
@@ -71,23 +71,25 @@ pub(super) struct ResponseMetadata {
 pub(super) struct LastResponse(Arc<Mutex<ResponseMetadata>>);
 
 impl LastResponse {
+    fn lock(&self) -> MutexGuard<'_, ResponseMetadata> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub(super) fn get(&self) -> ResponseMetadata {
-        let said = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        said.clone()
+        self.lock().clone()
     }
 
     /// Records a response. `signature` is the request's signature, which contains its region.
     fn record_response(&self, response: &HttpResponse, signature: &str) {
-        let date = response.headers().get(http::header::DATE);
-        let date = date.and_then(|date| date.to_str().ok());
+        let header = |name: &str| response.headers().get(name)?.to_str().ok();
+        let date = header("date");
         let time = date.and_then(|date| rfc2822::DateTimeParser::new().parse_timestamp(date).ok());
-        let mut said = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut said = self.lock();
         if let Some(time) = time {
             said.clock = Some((time, Timestamp::now()));
         }
         said.archived.clear();
         said.overwrites = false;
-        let header = |name: &str| response.headers().get(name)?.to_str().ok();
         let short = |text: &&str| text.len() <= MAX_HEADER_BYTES;
         said.is_locked = header("x-amz-object-lock-mode").is_some();
         // The ID is `null` for objects written without versioning:
@@ -102,8 +104,7 @@ impl LastResponse {
         let rule = header("x-amz-expiration").filter(|_| is_exact);
         said.expiration = rule.and_then(parse_expiration);
         // For the wrong region, Amazon S3 redirects the request or rejects its signature.
-        let region = response.headers().get("x-amz-bucket-region");
-        let region = region.and_then(|region| region.to_str().ok());
+        let region = header("x-amz-bucket-region");
         let is_other = |region: &&str| {
             let mut chars = region.chars();
             !response.status().is_success()
@@ -117,31 +118,15 @@ impl LastResponse {
 
     /// Returns whether an object of the last listing is in archive storage.
     pub(super) fn is_archived(&self, name: &str) -> bool {
-        let said = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        said.archived.contains(name)
-    }
-
-    fn set_archived(&self, archived: BTreeSet<String>) {
-        let mut said = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        said.archived = archived;
-    }
-
-    fn set_no_conditional_writes(&self) {
-        let mut said = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        said.overwrites = true;
+        self.lock().archived.contains(name)
     }
 }
 
 /// <https://docs.aws.amazon.com/AmazonS3/latest/API/API_PutObject.html>
 fn parse_expiration(header: &str) -> Option<LifecycleExpiration> {
     let value = |name: &str| {
-        Some(
-            header
-                .split_once(&format!("{name}=\""))?
-                .1
-                .split_once('"')?
-                .0,
-        )
+        let (_, rest) = header.split_once(&format!("{name}=\""))?;
+        Some(rest.split_once('"')?.0)
     };
     let at = rfc2822::DateTimeParser::new().parse_timestamp(value("expiry-date")?);
     Some(LifecycleExpiration {
@@ -243,9 +228,10 @@ impl HttpService for StoreHttpService {
         // After a lost response, the object may exist. `Interrupted` keeps `object_store` from
         // blindly retrying a write.
         let answer = answer.map_err(|error| {
-            let kind = match error.is_connect() {
-                true => HttpErrorKind::Connect,
-                false => HttpErrorKind::Interrupted,
+            let kind = if error.is_connect() {
+                HttpErrorKind::Connect
+            } else {
+                HttpErrorKind::Interrupted
             };
             HttpError::new(kind, error)
         })?;
@@ -258,7 +244,7 @@ impl HttpService for StoreHttpService {
         self.settings.answer.record_response(&answer, &signature);
         let (mut head, body) = answer.into_parts();
         if must_create && head.status == StatusCode::NOT_IMPLEMENTED {
-            self.settings.answer.set_no_conditional_writes();
+            self.settings.answer.lock().overwrites = true;
             // `object_store` would retry a 501 for a minute.
             head.status = StatusCode::BAD_REQUEST;
         }
@@ -266,7 +252,7 @@ impl HttpService for StoreHttpService {
             return Ok(HttpResponse::from_parts(head, body));
         }
         let list = sanitize_listing(&String::from_utf8_lossy(&body.bytes().await?));
-        self.settings.answer.set_archived(list.archived);
+        self.settings.answer.lock().archived = list.archived;
         Ok(HttpResponse::from_parts(head, list.text.into()))
     }
 }

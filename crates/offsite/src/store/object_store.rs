@@ -74,6 +74,7 @@ impl BucketStore {
     pub(super) fn new(
         name: String,
         prefix: &str,
+        is_foreign: bool,
         clients: BucketClients,
         lock: ObjectLockMode,
         answer: LastResponse,
@@ -84,7 +85,7 @@ impl BucketStore {
         Ok(BucketStore {
             name,
             prefix: prefix.into(),
-            is_foreign: false,
+            is_foreign,
             clients,
             lock,
             answer,
@@ -93,14 +94,11 @@ impl BucketStore {
         })
     }
 
-    pub(super) fn with_verbatim_names(self, is_foreign: bool) -> Self {
-        BucketStore { is_foreign, ..self }
-    }
-
     fn path(&self, name: &str) -> Path {
-        let whole = match self.prefix.is_empty() {
-            true => name.into(),
-            false => format!("{}/{name}", self.prefix),
+        let whole = if self.prefix.is_empty() {
+            name.into()
+        } else {
+            format!("{}/{name}", self.prefix)
         };
         let exact = self.is_foreign.then(|| Path::parse(&whole).ok());
         exact.flatten().unwrap_or_else(|| Path::from(whole))
@@ -197,9 +195,10 @@ impl BucketStore {
         // A node can list, but may lack read permission.
         let (dir, _) = name.rsplit_once('/').unwrap_or_default();
         let mut there = self.list_from(dir, "")?.into_iter();
-        match there.any(|object| object.name == name) {
-            true => Ok(PutOutcome::Exists),
-            false => put(PutMode::Overwrite),
+        if there.any(|object| object.name == name) {
+            Ok(PutOutcome::Exists)
+        } else {
+            put(PutMode::Overwrite)
         }
     }
 
@@ -265,30 +264,24 @@ impl BucketStore {
             }
             None => summarize_error(&cause),
         };
-        if FULL_ERROR_CODES
-            .iter()
-            .any(|code| problem.starts_with(code))
-        {
+        let has_code = |codes: &[&str]| codes.iter().any(|code| problem.starts_with(code));
+        if has_code(&FULL_ERROR_CODES) {
             return StoreError::Full { store, problem };
         }
-        if ARCHIVED_ERROR_CODES
-            .iter()
-            .any(|code| problem.starts_with(code))
-        {
+        if has_code(&ARCHIVED_ERROR_CODES) {
             return StoreError::Archived { store, name };
         }
         // https://docs.aws.amazon.com/AmazonS3/latest/API/ErrorResponses.html
         let is_late = problem.starts_with("RequestTimeTooSkewed");
-        let problem = match is_late {
-            true => format!("{problem} Correct this machine's clock"),
+        let problem = if is_late {
+            format!("{problem} Correct this machine's clock")
+        } else if problem.contains("InvalidContentType") {
             // rustls reports this for a response that is not TLS.
-            false if problem.contains("InvalidContentType") => {
-                "the server does not use TLS on this port; use an http:// URL".into()
-            }
-            false if problem.contains("UnknownIssuer") => {
-                format!("{problem}; set AWS_CA_BUNDLE to the server's CA certificate")
-            }
-            false => problem,
+            "the server does not use TLS on this port; use an http:// URL".into()
+        } else if problem.contains("UnknownIssuer") {
+            format!("{problem}; set AWS_CA_BUNDLE to the server's CA certificate")
+        } else {
+            problem
         };
         let mut refusals = ["403", "401"].iter();
         let is_forbidden = refusals.any(|status| has_status(&cause, status))

@@ -3,7 +3,7 @@
 use super::directory::DirectoryStore;
 use super::http::{LastResponse, StoreConnector};
 use super::interface::Store;
-use super::object_store::{BucketClients, BucketStore};
+use super::object_store::BucketStore;
 use super::settings::{ObjectLockMode, StoreSettings, StoreVariables};
 use super::url::{BucketProtocol, DestinationError, StoreUrl};
 use super::{azure, google, s3};
@@ -69,7 +69,7 @@ impl StoreUrl {
             connector: StoreConnector::new(&variables, settings, &answer)
                 .map_err(|error| wrong(error.0))?,
         };
-        let clients: Result<BucketClients, BucketClientError> = match protocol {
+        let clients = match protocol {
             BucketProtocol::S3 => s3::clients(opening),
             BucketProtocol::Azure => azure::clients(opening),
             BucketProtocol::Google => google::clients(opening),
@@ -81,8 +81,14 @@ impl StoreUrl {
                 protocol,
             },
         })?;
-        let objects = BucketStore::new(name.clone(), prefix, clients, settings.lock, answer);
-        let objects = objects.map_err(|error| wrong(error.to_string()))?;
-        Ok(Box::new(objects.with_verbatim_names(is_foreign)))
+        let objects = BucketStore::new(
+            name.clone(),
+            prefix,
+            is_foreign,
+            clients,
+            settings.lock,
+            answer,
+        );
+        Ok(Box::new(objects.map_err(|error| wrong(error.to_string()))?))
     }
 }

@@ -5,7 +5,7 @@ use super::settings::StoreVariables;
 use http::{HeaderValue, Uri};
 use hyper::rt::{Read, ReadBufCursor, Write};
 use hyper_util::client::legacy::connect::proxy::Tunnel;
-use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector as Tcp};
+use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector};
 use hyper_util::client::proxy::matcher::{Intercept, Matcher};
 use hyper_util::rt::TokioIo;
 use std::future::Future;
@@ -72,11 +72,11 @@ impl Proxies {
 /// Connects to a store directly or through a proxy.
 #[derive(Debug, Clone)]
 pub(super) struct ProxyConnector {
-    pub(super) tcp: Tcp,
+    pub(super) tcp: HttpConnector,
     pub(super) proxies: Proxies,
 }
 
-type BoxError = Box<dyn std::error::Error + Send + Sync>;
+pub(super) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 impl ProxyConnector {
     async fn connect(mut self, to: Uri) -> Result<ProxyStream, BoxError> {

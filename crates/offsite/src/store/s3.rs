@@ -2,14 +2,14 @@
 
 use super::http::retry_config;
 use super::object_store::{BucketClients, LockingClientFactory};
-use super::s3_versions::version_remover;
+use super::s3_versions::{s3_error, version_remover};
 use super::settings::{ObjectLockMode, StoreVariables};
 use super::url::BucketProtocol;
 use crate::store::cloud_options::{BucketClientError, BucketClientOptions};
 use ::object_store::aws::{
     AmazonS3Builder, AmazonS3ConfigKey, AwsCredential, Checksum, S3ConditionalPut,
 };
-use ::object_store::{ClientOptions, CredentialProvider, Error};
+use ::object_store::{ClientOptions, CredentialProvider};
 use async_trait::async_trait;
 use http::{HeaderMap, HeaderValue};
 use std::path::PathBuf;
@@ -62,9 +62,10 @@ pub(super) fn clients(
     let region = region.or_else(|| variables.get("AWS_DEFAULT_REGION"));
     let endpoint = endpoint.map(String::from);
     if let Some(endpoint) = endpoint.or_else(|| china_endpoint(region?)) {
-        builder = builder.with_endpoint(match is_virtual {
-            true => with_bucket(&endpoint, bucket),
-            false => endpoint,
+        builder = builder.with_endpoint(if is_virtual {
+            with_bucket(&endpoint, bucket)
+        } else {
+            endpoint
         });
     }
     let builder = builder
@@ -131,16 +132,8 @@ impl CredentialProvider for RotatingCredentials {
     type Credential = AwsCredential;
 
     async fn get_credential(&self) -> ::object_store::Result<Arc<AwsCredential>> {
-        let variables = StoreVariables::read(Some(&self.0)).map_err(|error| Error::Generic {
-            store: "S3",
-            source: error.into(),
-        })?;
-        variables
-            .check(BucketProtocol::S3)
-            .map_err(|problem| Error::Generic {
-                store: "S3",
-                source: problem.into(),
-            })?;
+        let variables = StoreVariables::read(Some(&self.0)).map_err(s3_error)?;
+        variables.check(BucketProtocol::S3).map_err(s3_error)?;
         let get = |name| variables.get(name).map(String::from);
         Ok(Arc::new(AwsCredential {
             key_id: get("AWS_ACCESS_KEY_ID").unwrap_or_default(),

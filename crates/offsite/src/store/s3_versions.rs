@@ -36,8 +36,8 @@ pub(super) fn version_remover(
             }
             let url = store.signed_url_opts(Method::DELETE, &path, SIGNATURE_VALIDITY, &options);
             let request = request.uri(url.await?.as_str());
-            let request = request.body(HttpRequestBody::empty()).map_err(failed)?;
-            let answer = client.execute(request).await.map_err(failed)?;
+            let request = request.body(HttpRequestBody::empty()).map_err(s3_error)?;
+            let answer = client.execute(request).await.map_err(s3_error)?;
             let status = answer.status();
             if status.is_success() {
                 return Ok(());
@@ -48,13 +48,13 @@ pub(super) fn version_remover(
                 .map_or_else(|_| Bytes::new(), |body| body.to_bytes());
             let said = String::from_utf8_lossy(&body);
             // Match the format of `object_store` errors.
-            Err(failed(format!("status code: {status}: {said}")))
+            Err(s3_error(format!("status code: {status}: {said}")))
         }
         .boxed()
     }))
 }
 
-fn failed(source: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {
+pub(super) fn s3_error(source: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {
     Error::Generic {
         store: "S3",
         source: source.into(),

@@ -133,10 +133,10 @@ impl fmt::Display for StoreUrl {
                 prefix,
             } => {
                 write!(f, "{}://{bucket}", protocol.scheme())?;
-                match prefix.is_empty() {
-                    true => Ok(()),
-                    false => write!(f, "/{prefix}"),
+                if !prefix.is_empty() {
+                    write!(f, "/{prefix}")?;
                 }
+                Ok(())
             }
             StoreUrl::Directory(path) => write!(f, "file://{}", path.display()),
         }

@@ -157,10 +157,7 @@ impl<'s> UploadSession<'s> {
     ) -> Result<Self, UploadError> {
         let record = &backup.record;
         let cluster = parse_cluster_id(backup)?;
-        let state_error = |source| UploadError::State {
-            dir: dir.into(),
-            source,
-        };
+        let state_error = UploadError::state(dir);
         let recipients = settings.recipients.map_or("", Recipients::fingerprint);
         let earlier = UploadState::read(dir);
         let key_since = earlier.as_ref().and_then(|earlier| {
@@ -238,14 +235,6 @@ impl<'s> UploadSession<'s> {
         })
     }
 
-    fn state_error(&self) -> impl Fn(io::Error) -> UploadError + use<> {
-        let dir = self.dir.to_path_buf();
-        move |source| UploadError::State {
-            dir: dir.clone(),
-            source,
-        }
-    }
-
     fn send_files(&mut self, monitor: &dyn ProgressMonitor) -> Result<(), UploadError> {
         let backup = self.backup;
         // Open all files first, because retention can delete the backup during a long upload.
@@ -276,9 +265,9 @@ impl<'s> UploadSession<'s> {
         &self,
         file: &UncachedFile,
     ) -> Result<(Vec<Range<u64>>, u64), UploadError> {
-        let problem = |problem: String| UploadError::Backup {
-            name: self.backup.name().into(),
-            problem: format!("the database is corrupt or unreadable: {problem}"),
+        let problem = |problem: String| {
+            let problem = format!("the database is corrupt or unreadable: {problem}");
+            UploadError::backup(self.backup, problem)
         };
         let data_bytes = match Trailer::from_file_size(file.size_bytes) {
             Trailer::Present { data_bytes } => data_bytes,
@@ -302,16 +291,13 @@ impl<'s> UploadSession<'s> {
         monitor: &dyn ProgressMonitor,
     ) -> Result<(), UploadError> {
         let file_bytes = file.size_bytes;
-        let read_error = |error: io::Error| UploadError::Backup {
-            name: self.backup.name().into(),
-            problem: format!("{name}: {error}"),
-        };
-        let state_error = self.state_error();
+        let read_error = |error| UploadError::backup(self.backup, format!("{name}: {error}"));
+        let state_error = UploadError::state(self.dir);
         let role = name.replace(self.backup.name(), "");
         let (expires, lock) = (self.lifetime.manifest_expires, self.store.lock_mode());
         let lasting = self.state.reusable_packs(expires, lock, self.settings.keep);
         let mut known = UnitEntryReader::open(&self.state, self.dir, &role);
-        let mut noting = UnitEntryWriter::new(self.dir).map_err(&state_error)?;
+        let mut noting = UnitEntryWriter::new(self.dir).map_err(state_error)?;
         let mut reader = file.into_reader();
         let mut unused = unused.iter().peekable();
         let mut extents = ExtentMapBuilder::default();
@@ -344,11 +330,11 @@ impl<'s> UploadSession<'s> {
                 entry
             };
             hashes.update(&entry.hash);
-            noting.add(entry).map_err(&state_error)?;
+            noting.add(entry).map_err(state_error)?;
             if self.is_pack_full()
                 && let Some(open) = self.open.take()
             {
-                let begun = noting.save().map_err(&state_error)?;
+                let begun = noting.save().map_err(state_error)?;
                 self.send_pack(open, &BTreeMap::from([(role.clone(), begun)]))?;
             }
             if monitor.advance(length as u64).is_break() {
@@ -360,10 +346,8 @@ impl<'s> UploadSession<'s> {
         proof.update(&trailer);
         // Do not complete the upload if the file was corrupted after its verification.
         if !proof.matches_metadata(self.backup, name) {
-            return Err(UploadError::Backup {
-                name: self.backup.name().into(),
-                problem: format!("{name} is corrupt: it has changed since it was verified"),
-            });
+            let problem = format!("{name} is corrupt: it has changed since it was verified");
+            return Err(UploadError::backup(self.backup, problem));
         }
         // The SHA-256 trailer of a snapshot is not stored.
         for _ in unit_count(bytes)..unit_count(file_bytes) {
@@ -377,7 +361,7 @@ impl<'s> UploadSession<'s> {
             extents: count,
             hash: hashes.finalize().to_hex().to_string(),
         });
-        let noted = noting.save().map_err(&state_error)?;
+        let noted = noting.save().map_err(state_error)?;
         self.state.begun.insert(role, noted);
         Ok(())
     }
@@ -458,11 +442,11 @@ impl<'s> UploadSession<'s> {
         self.state.add_pack(open.number, pack);
         let mut noted = self.state.clone();
         noted.begun.extend(begun.clone());
-        noted.write(self.dir).map_err(self.state_error())
+        noted.write(self.dir).map_err(UploadError::state(self.dir))
     }
 
     fn random_key(&self) -> Result<OffsiteKey, UploadError> {
-        let id = random_id().map_err(self.state_error())?;
+        let id = random_id().map_err(UploadError::state(self.dir))?;
         Ok(self.key(OffsiteObjectKind::Pack { id }, self.lifetime.packs_expire))
     }
 
@@ -528,10 +512,8 @@ impl<'s> UploadSession<'s> {
         };
         let manifest = Manifest::encode(head, &self.map, self.settings.signer.key_pair());
         let manifest = manifest.map_err(|error| UploadError::Seal(error.into()))?;
-        let mut sealing =
-            ObjectEncoder::new(self.settings.recipients).map_err(UploadError::Seal)?;
-        sealing.add(&manifest).map_err(UploadError::Seal)?;
-        let object: Bytes = sealing.finish().map_err(UploadError::Seal)?.into();
+        let object =
+            encode_object(&manifest, self.settings.recipients).map_err(UploadError::Seal)?;
         let copy = LastUpload {
             backup: self.backup.name().into(),
             revision: self.backup.record.snapshot.revision,
@@ -549,8 +531,9 @@ impl<'s> UploadSession<'s> {
             }),
         };
         self.put_pack_references(&key, &writing)?;
+        let state_error = UploadError::state(self.dir);
         self.state.writing = Some(writing.clone());
-        self.state.write(self.dir).map_err(self.state_error())?;
+        self.state.write(self.dir).map_err(state_error)?;
         self.put(&key, object)?;
         let (known, expiration) = (self.state.early_rule, self.store.last_expiration());
         let kept = (key.class, self.settings.keep);
@@ -559,10 +542,10 @@ impl<'s> UploadSession<'s> {
         self.state.writing = None;
         self.state.life.clone_from(&self.backup.record.life);
         self.state.commit_upload(writing);
-        self.state.write(self.dir).map_err(self.state_error())?;
+        self.state.write(self.dir).map_err(state_error)?;
         self.state
             .remove_stale_unit_files(self.dir)
-            .map_err(self.state_error())?;
+            .map_err(state_error)?;
         Ok(UploadOutcome {
             copy,
             expires: key.expires,
@@ -587,9 +570,7 @@ impl<'s> UploadSession<'s> {
         needs.cluster = cluster.map(|cluster| short_sha256(cluster.uid.as_bytes()));
         let needs = serde_json::to_vec(&needs);
         let needs = needs.map_err(|error| UploadError::Seal(error.into()))?;
-        let mut packed = ObjectEncoder::new(None).map_err(UploadError::Seal)?;
-        packed.add(&needs).map_err(UploadError::Seal)?;
-        let packed: Bytes = packed.finish().map_err(UploadError::Seal)?.into();
+        let packed = encode_object(&needs, None).map_err(UploadError::Seal)?;
         let name = CompanionObject::Needs.name(&key.to_string());
         if self.store.put(&name, packed.clone())? == PutOutcome::Created {
             self.count_sent(&packed);
@@ -598,10 +579,13 @@ impl<'s> UploadSession<'s> {
     }
 }
 
+fn encode_object(content: &[u8], recipients: Option<&Recipients>) -> io::Result<Bytes> {
+    let mut encoder = ObjectEncoder::new(recipients)?;
+    encoder.add(content)?;
+    Ok(encoder.finish()?.into())
+}
+
 pub(crate) fn parse_cluster_id(backup: &StoredBackup) -> Result<u64, UploadError> {
     let cluster = u64::from_str_radix(&backup.record.member.cluster_id, 16);
-    cluster.map_err(|_| UploadError::Backup {
-        name: backup.name().into(),
-        problem: "the metadata has no valid cluster ID".into(),
-    })
+    cluster.map_err(|_| UploadError::backup(backup, "the metadata has no valid cluster ID"))
 }

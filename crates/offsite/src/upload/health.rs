@@ -1,7 +1,6 @@
 //! Summarizes the health of a node's off-site backups.
 
-use crate::format::ObjectLoss;
-use crate::format::{OffsiteKey, OffsiteObjectKind};
+use crate::format::{ObjectLoss, OffsiteKey};
 use crate::lifecycle::PrematureExpiryRule;
 use crate::upload_state::UploadState;
 use jiff::{SignedDuration, Timestamp};
@@ -34,10 +33,7 @@ pub struct LostOffsiteBackup {
 
 impl OffsiteHealth {
     pub(crate) fn from_state(state: &UploadState) -> Self {
-        let backup = |manifest: &str| match OffsiteKey::parse_relative(manifest)?.kind {
-            OffsiteObjectKind::Manifest { backup, .. } => Some(backup),
-            OffsiteObjectKind::Pack { .. } => None,
-        };
+        let backup = |manifest: &str| OffsiteKey::parse_relative(manifest)?.into_backup_name();
         let whole = state.copies.iter().filter(|copy| copy.lost.is_none());
         let whole: Vec<_> = whole.filter_map(|copy| backup(&copy.manifest)).collect();
         let lost = state.copies.iter().rev().filter_map(|copy| {

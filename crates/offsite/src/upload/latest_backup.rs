@@ -130,10 +130,10 @@ impl NodeUploader<'_> {
             // Fall back to an older backup, because there will be no newer one if etcd is lost.
             // Still fail: a disk that corrupts backups needs attention.
             let older = self.pending_fallbacks(&repository, &newest, store);
-            let copied = older.iter().map(copy).find(|copied| {
-                let is_damaged = matches!(copied, Err(UploadError::Backup { .. }));
-                !is_damaged
-            });
+            let copied = older
+                .iter()
+                .map(copy)
+                .find(|copied| !matches!(copied, Err(UploadError::Backup { .. })));
             let instead = match copied {
                 Some(Ok(copied)) => format!("; uploaded {} instead", copied.copy.backup),
                 _ => String::new(),

@@ -4,9 +4,9 @@
 //! soon. Every version of `prune` goes by the expiry time in the name, so the final backup is
 //! uploaded again under a name that expires in 13 months.
 
+use crate::catalog::backups::list_backups;
 use crate::catalog::filter::OffsiteFilter;
 use crate::catalog::restorability::{Restorability, check_restorability};
-use crate::download::backup::list_backups;
 use crate::encryption::Recipients;
 use crate::format::{Lineage, LineageId};
 use crate::store::Store;
@@ -96,10 +96,7 @@ pub(crate) fn upload_final_backup(
         }
         return copied.map(Some);
     }
-    Err(UploadError::Backup {
-        name: last.name().into(),
-        problem: "it is corrupt, and no earlier intact backup is available to upload \
-                  instead. Check the disk for errors"
-            .into(),
-    })
+    let problem = "it is corrupt, and no earlier intact backup is available to upload \
+                   instead. Check the disk for errors";
+    Err(UploadError::backup(last, problem))
 }

@@ -1,7 +1,6 @@
 //! Reconciles the upload state with the store before an upload, so that lost data is sent again.
 
-use crate::format::ObjectLoss;
-use crate::format::{OffsiteKey, OffsiteObjectKind, ROOT, format_key_time};
+use crate::format::{ObjectLoss, OffsiteKey, ROOT, format_key_time};
 use crate::pack_state::StoredPack;
 use crate::remote_packs::{PackListing, check_archives};
 use crate::store::{Store, StoredObject};
@@ -34,10 +33,7 @@ pub(crate) fn reconcile_state(
     now: Timestamp,
     monitor: &dyn ProgressMonitor,
 ) -> Result<ReconciledState, UploadError> {
-    let state_error = |source| UploadError::State {
-        dir: dir.into(),
-        source,
-    };
+    let state_error = UploadError::state(dir);
     let mut manifests = Vec::new();
     for dir in OffsiteKey::dirs("manifest", &state.holder()) {
         manifests.extend(store.list_from(&dir, &format_key_time(now))?);
@@ -56,10 +52,7 @@ pub(crate) fn reconcile_state(
         state.write(dir).map_err(state_error)?;
     }
     let newest = manifests.iter().filter_map(|found| found.name.parse().ok());
-    let newest = newest.filter_map(|key: OffsiteKey| match key.kind {
-        OffsiteObjectKind::Manifest { backup, .. } => Some(backup),
-        OffsiteObjectKind::Pack { .. } => None,
-    });
+    let newest = newest.filter_map(OffsiteKey::into_backup_name);
     let own = state.last.as_ref().map(|copy| copy.backup.clone());
     if newest.max() > own {
         // Another machine uses a clone of this state, or the disk was rolled back. Each continues

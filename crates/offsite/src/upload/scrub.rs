@@ -1,8 +1,7 @@
 //! Scrubs packs and manifests in rotation, because a listing does not reveal corruption. Comparing
 //! their hashes needs no private key.
 
-use crate::format::ObjectLoss;
-use crate::format::{CompanionObject, ROOT};
+use crate::format::{CompanionObject, ObjectLoss, ROOT};
 use crate::pack_state::StoredPack;
 use crate::remote_packs::{PackListing, mark_corrupt};
 use crate::store::{Store, StoreError, StoredObject};

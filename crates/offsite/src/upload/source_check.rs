@@ -19,9 +19,10 @@ pub(crate) enum SourceHasher {
 impl SourceHasher {
     pub(crate) fn for_file(backup: &StoredBackup, name: &str) -> Self {
         let has_blocks = backup.record.sha256.contains_key(block_hashes::FILE);
-        match has_blocks && backup.path(name) == backup.snapshot() {
-            true => SourceHasher::Blocks(Box::default()),
-            false => SourceHasher::Sha256(Box::new(Context::new(&SHA256))),
+        if has_blocks && backup.path(name) == backup.snapshot() {
+            SourceHasher::Blocks(Box::default())
+        } else {
+            SourceHasher::Sha256(Box::new(Context::new(&SHA256)))
         }
     }
 

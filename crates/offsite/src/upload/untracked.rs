@@ -2,9 +2,9 @@
 //! state, such as a cluster rebuild, and are scrubbed in rotation. Others may belong to another
 //! server with the same names.
 
+use crate::catalog::backups::{OffsiteBackup, list_backups};
 use crate::catalog::filter::OffsiteFilter;
 use crate::catalog::restorability::load_lineage_references;
-use crate::download::backup::{OffsiteBackup, list_backups};
 use crate::format::{Lineage, ObjectChecksum, ROOT, short_sha256};
 use crate::remote_packs::mark_corrupt;
 use crate::store::{Store, StoreError};

@@ -4,9 +4,10 @@
 use bytes::Bytes;
 use disk::progress::NoopMonitor;
 use jiff::{SignedDuration, Timestamp};
+use offsite::catalog::backups::list_backups;
 use offsite::catalog::filter::OffsiteFilter;
 use offsite::catalog::restorability::{Restorability, check_restorability};
-use offsite::download::backup::{fetch, list_backups};
+use offsite::download::backup::fetch;
 use offsite::format::OffsiteRetention;
 use offsite::prune::prune;
 use offsite::signing::ManifestSigner;
@@ -216,9 +217,10 @@ impl Year {
 #[ignore = "takes some minutes"]
 fn every_month_is_restorable_after_a_year_of_faults() {
     let memory = Path::new("/dev/shm");
-    let dir = match memory.is_dir() {
-        true => TempDir::new_in(memory).unwrap(),
-        false => TempDir::new().unwrap(),
+    let dir = if memory.is_dir() {
+        TempDir::new_in(memory).unwrap()
+    } else {
+        TempDir::new().unwrap()
     };
     std::fs::create_dir(dir.path().join("store")).unwrap();
     let url: StoreUrl = format!("file://{}", dir.path().join("store").display())
@@ -252,9 +254,10 @@ fn every_month_is_restorable_after_a_year_of_faults() {
             let is_ahead = node == 1 && (2000..2024).contains(&hour);
             let ahead = SignedDuration::from_hours(if is_ahead { 400 * 24 } else { 0 });
             let minutes = SignedDuration::from_mins(node as i64);
-            match year.copy(node, now + ahead + minutes) {
-                true => made += 1,
-                false => failed += 1,
+            if year.copy(node, now + ahead + minutes) {
+                made += 1;
+            } else {
+                failed += 1;
             }
         }
         if hour % 300 == 299 {

@@ -5,8 +5,9 @@ use crate::cli::color::Painter;
 use crate::cli::exit_code;
 use crate::cli::output::{self, Format};
 use jiff::Timestamp;
+use offsite::catalog::backups::list_backups;
 use offsite::catalog::listing::{CheckedBackups, ClusterBackup, PreviousCluster, UncheckedReason};
-use offsite::download::backup::list_backups;
+use offsite::download::backup::load_metadata;
 use offsite::encryption::Identities;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -63,7 +64,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
         );
     }
     let identities = args.key.as_deref().map(Identities::read).transpose()?;
-    let listed = listing.into_backups(&*store, identities.as_ref());
+    let listed = listing.into_backups(|key| load_metadata(&*store, key, identities.as_ref()));
     output::print(&match args.output {
         Format::Json => output::json(&listed)?,
         Format::Table => Painter::stdout().columns(&table(&listed), &["NOTE"]),

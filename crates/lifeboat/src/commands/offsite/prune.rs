@@ -3,7 +3,7 @@
 use super::destination::{DestinationArgs, FilterArgs};
 use crate::cli::exit_code;
 use crate::cli::output;
-use offsite::download::backup::{OffsiteBackup, list_backups};
+use offsite::catalog::backups::{OffsiteBackup, list_backups};
 use offsite::prune::prune;
 use std::collections::BTreeSet;
 use text::escape::counted;

@@ -125,19 +125,21 @@ fn immutable_blob_is_reported_as_a_refusal() {
 fn a_service_account_is_an_identity_of_azure_by_its_token() {
     let authority = HttpServer::start(|request| {
         let body = String::from_utf8(request.body()).unwrap();
-        match body.contains("client_assertion=token-of-the-pod") {
-            true => http_response(
+        if body.contains("client_assertion=token-of-the-pod") {
+            http_response(
                 200,
                 r#"{"access_token": "token-of-azure", "expires_in": 3600}"#,
-            ),
-            false => http_response(401, ""),
+            )
+        } else {
+            http_response(401, "")
         }
     });
     let store = HttpServer::start(|request| {
         let _ = request.body();
-        match request.headers["authorization"] == "Bearer token-of-azure" {
-            true => b"HTTP/1.1 201 -\r\nETag: \"1\"\r\nContent-Length: 0\r\n\r\n".to_vec(),
-            false => http_response(403, ""),
+        if request.headers["authorization"] == "Bearer token-of-azure" {
+            b"HTTP/1.1 201 -\r\nETag: \"1\"\r\nContent-Length: 0\r\n\r\n".to_vec()
+        } else {
+            http_response(403, "")
         }
     });
     let token = tempfile::NamedTempFile::new().unwrap();

@@ -45,12 +45,13 @@ fn backups_round_trip_through_google_with_the_instance_account() {
     };
     let store = google(&server, |token| token == "token-of-the-machine");
     let machine = HttpServer::start(|request| {
-        match request.headers["metadata-flavor"] == "Google" {
-            true => http_response(
+        if request.headers["metadata-flavor"] == "Google" {
+            http_response(
                 200,
                 r#"{"access_token": "token-of-the-machine", "expires_in": 3599, "token_type": "Bearer"}"#,
-            ),
-            false => http_response(403, ""),
+            )
+        } else {
+            http_response(403, "")
         }
     });
     let settings = [

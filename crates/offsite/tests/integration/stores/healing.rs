@@ -4,9 +4,10 @@ use super::broken::FailingStoreWrapper;
 use super::{BACKUPS, Node, open_with};
 use disk::progress::{NoopMonitor, ProgressMonitor};
 use jiff::{SignedDuration, Timestamp};
+use offsite::catalog::backups::list_backups;
 use offsite::catalog::filter::OffsiteFilter;
 use offsite::catalog::restorability::{Restorability, check_restorability};
-use offsite::download::backup::{fetch, list_backups, load_manifest};
+use offsite::download::backup::{fetch, load_manifest};
 use offsite::download::error::FetchError;
 use offsite::download::verify::verify;
 use offsite::encryption::Identities;
@@ -398,12 +399,13 @@ fn write_only_node_learns_of_corruption_found_by_verify() {
     let line = HttpServer::start(move |request| {
         let body = request.body();
         let is_read = request.what.starts_with("GET") && !request.what.contains("list-type=2");
-        match is_read {
-            true => http_response(
+        if is_read {
+            http_response(
                 403,
                 "<Error><Code>AccessDenied</Code><Message>no</Message></Error>",
-            ),
-            false => request.forward(&to, &body),
+            )
+        } else {
+            request.forward(&to, &body)
         }
     });
     let direct = open_with(

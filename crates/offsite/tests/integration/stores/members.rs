@@ -2,10 +2,10 @@
 //! with default addresses all have the same ID.
 
 use super::{BACKUPS, Node, open_with};
+use offsite::catalog::backups::list_backups;
 use offsite::catalog::cluster_backups::group_by_cluster_backup;
 use offsite::catalog::filter::OffsiteFilter;
 use offsite::catalog::restorability::check_restorability;
-use offsite::download::backup::list_backups;
 use offsite::download::error::FetchError;
 use offsite::encryption::Identities;
 use offsite::select::latest::{LatestOffsiteBackup, resolve_latest};

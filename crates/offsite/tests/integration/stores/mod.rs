@@ -18,8 +18,9 @@ mod weak;
 use disk::progress::NoopMonitor;
 use jiff::Timestamp;
 use offsite::bucket::probe::probe;
+use offsite::catalog::backups::list_backups;
 use offsite::catalog::filter::OffsiteFilter;
-use offsite::download::backup::{fetch, list_backups};
+use offsite::download::backup::fetch;
 use offsite::encryption::{Identities, Recipients, generate_key_pair};
 use offsite::format::OffsiteRetention;
 use offsite::signing::ManifestSigner;
@@ -218,9 +219,10 @@ fn a_list_has_more_objects_than_the_store_sends_at_once() {
     // https://docs.aws.amazon.com/AmazonS3/latest/API/API_ListObjectsV2.html: Amazon sends 1000.
     let behind = server.address.clone();
     let sends_ten = HttpServer::start(move |request| {
-        let more = match request.what.contains("list-type=2") {
-            true => "&max-keys=10",
-            false => "",
+        let more = if request.what.contains("list-type=2") {
+            "&max-keys=10"
+        } else {
+            ""
         };
         let what = format!("{}{more}", request.what);
         forward_as_administrator(&behind, request, &what)

@@ -17,9 +17,12 @@ const DAY: SignedDuration = SignedDuration::from_hours(24);
 type Rules = fn(&str) -> (&'static str, i32);
 
 const OF_BUCKET: Rules = |_| ("old", 30);
-const PRINTED: Rules = |name| match name.contains("/m/") {
-    true => ("etcd-copies-backups-m", 466),
-    false => ("etcd-copies-backups-h", 32),
+const PRINTED: Rules = |name| {
+    if name.contains("/m/") {
+        ("etcd-copies-backups-m", 466)
+    } else {
+        ("etcd-copies-backups-h", 32)
+    }
 };
 
 /// A bucket that reports its lifecycle rules as Amazon S3 and MinIO do:

@@ -190,12 +190,13 @@ fn printed_aws_policies_prevent_overwrites_and_deletes() {
         let about: Vec<_> = all.flatten().filter(|one| is_about(one, request)).collect();
         let has = |effect: &str| about.iter().any(|one| one["Effect"] == effect);
         let what = request.what.clone();
-        let said = match has("Deny") || !(known.is_empty() || has("Allow")) {
-            true => http_response(
+        let said = if has("Deny") || !(known.is_empty() || has("Allow")) {
+            http_response(
                 403,
                 "<Error><Code>AccessDenied</Code><Message>no</Message></Error>",
-            ),
-            false => forward_as_administrator(&behind, request, &what),
+            )
+        } else {
+            forward_as_administrator(&behind, request, &what)
         };
         let said = String::from_utf8_lossy(&said).into_owned();
         let lines = said

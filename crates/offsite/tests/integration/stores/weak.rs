@@ -20,12 +20,13 @@ fn store_without_conditional_writes_keeps_existing_objects() {
     let line = HttpServer::start(move |request| {
         let body = request.body();
         // https://www.backblaze.com/docs/cloud-storage-s3-compatible-api
-        match request.headers.contains_key("if-none-match") {
-            true => http_response(
+        if request.headers.contains_key("if-none-match") {
+            http_response(
                 501,
                 "<Error><Code>NotImplemented</Code><Message>no</Message></Error>",
-            ),
-            false => request.forward(&to, &body),
+            )
+        } else {
+            request.forward(&to, &body)
         }
     });
     let mut settings = server.client_env();
