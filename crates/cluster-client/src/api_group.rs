@@ -25,7 +25,7 @@ pub async fn read_group(client: &Client) -> Result<ApiGroup, kube::Error> {
     let crds: Api<CustomResourceDefinition> = Api::all(client.clone());
     let read = async {
         let Some(own) = crds
-            .get_metadata_opt(&backup_crd_name(ApiGroup::Lifeboat))
+            .get_metadata_opt(&ApiGroup::Lifeboat.crd_name::<Backup>())
             .await?
         else {
             return Ok(ApiGroup::OpenShift);
@@ -34,7 +34,7 @@ pub async fn read_group(client: &Client) -> Result<ApiGroup, kube::Error> {
             return Ok(ApiGroup::Lifeboat);
         }
         let old = crds
-            .get_metadata_opt(&backup_crd_name(ApiGroup::OpenShift))
+            .get_metadata_opt(&ApiGroup::OpenShift.crd_name::<Backup>())
             .await?;
         Ok(if old.is_some_and(|old| is_managed_by_us(old.labels())) {
             ApiGroup::OpenShift
@@ -57,17 +57,9 @@ pub async fn read_group(client: &Client) -> Result<ApiGroup, kube::Error> {
     }
 }
 
-fn backup_crd_name(group: ApiGroup) -> String {
-    group.crd_name::<Backup>()
-}
-
 async fn serves_backups(client: &Client, group: ApiGroup) -> Result<bool, kube::Error> {
-    is_served(
-        client,
-        &Backup::api_version(&group),
-        &Backup::plural(&group),
-    )
-    .await
+    let (version, plural) = (Backup::api_version(&group), Backup::plural(&group));
+    is_served(client, &version, &plural).await
 }
 
 /// An object in the inactive API group, with a message that explains the remedy.
@@ -94,7 +86,7 @@ async fn belong_to_openshift(client: &Client) -> Result<bool, kube::Error> {
     }
     let crds: Api<CustomResourceDefinition> = Api::all(client.clone());
     let own = crds
-        .get_metadata(&backup_crd_name(ApiGroup::Lifeboat))
+        .get_metadata(&ApiGroup::Lifeboat.crd_name::<Backup>())
         .await?;
     Ok(
         own.annotations().contains_key(IN_USE_ANNOTATION)

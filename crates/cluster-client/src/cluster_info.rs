@@ -2,11 +2,12 @@
 
 use crate::api_group::{OPENSHIFT_CONFIG, read_group};
 use crate::crd_schema::{CrdProblems, LegacyCrdState, is_served, read_legacy_crds};
+use crate::error::none_if_forbidden;
 use crate::lenient_decode;
 use crate::lenient_decode::Lenient;
 use crate::names::CONTROL_PLANE_ROLE_LABELS;
 use crate::operator_namespace;
-use crate::watch::stream::watch_objects;
+use crate::watch::watch_objects;
 use cluster_api::api_group::ApiGroup;
 use cluster_api::resources::{Backup, EtcdBackup};
 use futures::StreamExt;
@@ -63,10 +64,7 @@ pub struct ClusterInfo {
 /// be trusted. If reading the `ClusterVersion` is forbidden, its CRD alone indicates OpenShift.
 pub async fn read_namespace(client: &Client) -> Result<&'static str, kube::Error> {
     let openshift = is_served(client, OPENSHIFT_CONFIG, "clusterversions").await?
-        && match is_openshift(client).await {
-            Err(kube::Error::Api(status)) if status.code == 403 => true,
-            read => read?,
-        };
+        && none_if_forbidden(is_openshift(client).await)?.unwrap_or(true);
     Ok(operator_namespace::read(client, openshift).await?.namespace)
 }
 
@@ -88,9 +86,10 @@ pub async fn read_cluster_info(client: &Client) -> Result<ClusterInfo, kube::Err
     let node = control_plane_node(client).await?.unwrap_or_default();
     let info = node.status.and_then(|status| status.node_info);
     let info = info.unwrap_or_default();
-    let kubeadm = match openshift {
-        true => ClusterConfiguration::default(),
-        false => kubeadm_configuration(client).await?,
+    let kubeadm = if openshift {
+        ClusterConfiguration::default()
+    } else {
+        kubeadm_configuration(client).await?
     };
     let (group, api_problems) = match read_group(client).await? {
         ApiGroup::Lifeboat => (ApiGroup::Lifeboat, CrdProblems::default()),
@@ -99,26 +98,25 @@ pub async fn read_cluster_info(client: &Client) -> Result<ClusterInfo, kube::Err
             choose_group(openshift, gate, read_legacy_crds(client).await?)
         }
     };
-    Ok(classify(&ClusterObservations {
-        signs: PlatformHints {
-            openshift,
-            constraints: is_served(client, SCC_API.0, SCC_API.1).await?,
-            kubelet_version: info.kubelet_version,
-            os_image: info.os_image,
-            node_labels: node
-                .metadata
-                .labels
-                .unwrap_or_default()
-                .into_keys()
-                .collect(),
-            etcd_ca_file: kubeadm.etcd_ca_file,
-        },
+    let labels = node.metadata.labels.unwrap_or_default();
+    let (platform, layout) = detect_cluster_platform(&PlatformHints {
+        openshift,
+        constraints: is_served(client, SCC_API.0, SCC_API.1).await?,
+        kubelet_version: info.kubelet_version,
+        os_image: info.os_image,
+        node_labels: labels.into_keys().collect(),
+        etcd_ca_file: kubeadm.etcd_ca_file,
+    });
+    let home = operator_namespace::read(client, openshift).await?;
+    Ok(ClusterInfo {
+        platform,
+        layout,
         etcd_has_a_user: kubeadm.etcd_has_a_user,
         external: infrastructure.is_some_and(|cluster| is_external(&cluster.data)),
         api_problems,
         group,
-        namespace: operator_namespace::read(client, openshift).await?.namespace,
-    }))
+        namespace: home.namespace.into(),
+    })
 }
 
 /// Decides whether an installation can stay in the legacy groups. On OpenShift we never create
@@ -161,10 +159,7 @@ async fn control_plane_node(client: &Client) -> Result<Option<Node>, kube::Error
 /// installations of earlier versions.
 async fn kubeadm_configuration(client: &Client) -> Result<ClusterConfiguration, kube::Error> {
     let maps: Api<ConfigMap> = Api::namespaced(client.clone(), KUBEADM_NAMESPACE);
-    let map = match maps.get_opt(KUBEADM_CONFIG).await {
-        Err(kube::Error::Api(status)) if status.code == 403 => None,
-        read => read?,
-    };
+    let map = none_if_forbidden(maps.get_opt(KUBEADM_CONFIG).await)?.flatten();
     let text = map.and_then(|map| map.data?.remove("ClusterConfiguration"));
     Ok(ClusterConfiguration::parse(&text.unwrap_or_default()))
 }
@@ -213,16 +208,6 @@ pub async fn read_infrastructure(client: &Client) -> Result<(Option<String>, boo
     Ok((Some(kind.into()), is_single))
 }
 
-/// The observations from which a `ClusterInfo` is derived.
-struct ClusterObservations {
-    signs: PlatformHints,
-    etcd_has_a_user: bool,
-    external: bool,
-    api_problems: CrdProblems,
-    group: ApiGroup,
-    namespace: &'static str,
-}
-
 /// Returns whether OpenShift's `FeatureGate` object enables the named gate.
 fn is_enabled(gates: &Value, name: &str) -> bool {
     let versions = gates
@@ -241,27 +226,6 @@ fn is_enabled(gates: &Value, name: &str) -> bool {
 fn is_external(infrastructure: &Value) -> bool {
     let topology = infrastructure.pointer("/status/controlPlaneTopology");
     topology.and_then(Value::as_str) == Some("External")
-}
-
-fn classify(facts: &ClusterObservations) -> ClusterInfo {
-    let ClusterObservations {
-        signs,
-        etcd_has_a_user,
-        external,
-        api_problems,
-        group,
-        namespace,
-    } = facts;
-    let (platform, layout) = detect_cluster_platform(signs);
-    ClusterInfo {
-        platform,
-        layout,
-        etcd_has_a_user: *etcd_has_a_user,
-        namespace: (*namespace).into(),
-        external: *external,
-        api_problems: api_problems.clone(),
-        group: *group,
-    }
 }
 
 async fn get_config_object(
@@ -291,19 +255,12 @@ mod tests {
             (false, "v1.35.4+k0s", Platform::K0s),
             (false, "v1.37.2", Platform::Kubeadm),
         ] {
-            let info = classify(&ClusterObservations {
-                signs: PlatformHints {
-                    openshift,
-                    kubelet_version: kubelet.into(),
-                    ..PlatformHints::default()
-                },
-                etcd_has_a_user: false,
-                external: false,
-                api_problems: CrdProblems::default(),
-                group: ApiGroup::default(),
-                namespace: "etcd-lifeboat",
+            let (detected, _) = detect_cluster_platform(&PlatformHints {
+                openshift,
+                kubelet_version: kubelet.into(),
+                ..PlatformHints::default()
             });
-            assert_eq!(info.platform, platform);
+            assert_eq!(detected, platform);
         }
     }
 

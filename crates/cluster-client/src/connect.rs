@@ -37,10 +37,8 @@ pub enum ConnectError {
 
 /// Validates `config` and creates a client with the default timeouts.
 pub fn connect(config: Config) -> Result<Client, ConnectError> {
-    Ok(connect_with_timeouts(
-        DEFAULT_TIMEOUTS,
-        validate_config(config)?,
-    )?)
+    let config = validate_config(config)?;
+    Ok(connect_with_timeouts(DEFAULT_TIMEOUTS, config)?)
 }
 
 fn connect_with_timeouts(limits: RequestTimeouts, mut config: Config) -> Result<Client, Error> {

@@ -4,6 +4,7 @@
 //! API server silently drops unknown fields. The operator restarts and checks again when a CRD
 //! changes.
 
+use crate::error::none_if_forbidden;
 use crate::legacy_crds::CrdOwnership;
 use cluster_api::api_group::ApiGroup;
 use cluster_api::resources::{Backup, EtcdBackup, crds};
@@ -57,7 +58,6 @@ pub struct CrdProblems {
 }
 
 impl CrdProblems {
-    /// Returns all problem messages.
     pub fn iter(&self) -> impl Iterator<Item = &String> {
         self.etcd_backup.iter()
     }
@@ -78,9 +78,8 @@ pub(crate) async fn read_legacy_crds(client: &Client) -> Result<[LegacyCrdState;
     let all: Api<CustomResourceDefinition> = Api::all(client.clone());
     let mut states = [LegacyCrdState::Usable, LegacyCrdState::Usable];
     for ((name, fields), state) in written_fields().into_iter().zip(&mut states) {
-        let found = match all.get_opt(&name).await {
-            Err(kube::Error::Api(status)) if status.code == 403 => continue,
-            found => found?,
+        let Some(found) = none_if_forbidden(all.get_opt(&name).await)? else {
+            continue;
         };
         *state = match found.filter(|crd| crd.metadata.deletion_timestamp.is_none()) {
             None => LegacyCrdState::Missing,

@@ -39,7 +39,7 @@ fn with_causes(error: &dyn std::error::Error) -> String {
 }
 
 /// Runs a request with a shorter timeout than the client's.
-pub(crate) async fn with_timeout<T>(
+pub async fn with_timeout<T>(
     limit: Duration,
     request: impl Future<Output = Result<T, kube::Error>>,
 ) -> Result<T, kube::Error> {
@@ -55,6 +55,16 @@ pub fn ignore_not_found<T>(written: Result<T, kube::Error>) -> Result<(), kube::
     match written {
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
         other => other.map(|_| ()),
+    }
+}
+
+/// Maps a 403 response to `None`, so that the caller can continue without that information.
+pub(crate) fn none_if_forbidden<T>(
+    answer: Result<T, kube::Error>,
+) -> Result<Option<T>, kube::Error> {
+    match answer {
+        Err(kube::Error::Api(status)) if status.code == 403 => Ok(None),
+        answer => answer.map(Some),
     }
 }
 

@@ -51,7 +51,6 @@ fn lease_action(holder: Option<&str>, identity: &str, unchanged_for: Duration) -
 }
 
 impl Lease {
-    /// Waits until the lease is acquired.
     pub async fn acquire(
         client: &Client,
         namespace: &str,
@@ -109,16 +108,15 @@ impl Lease {
                     try_acquire(&self.leases, &self.identity, self.group, &mut last_seen).await?;
                 Ok::<_, kube::Error>(last_written.is_some())
             };
-            let problem = match tokio::time::timeout(RENEW_INTERVAL, renewal).await {
-                Ok(Ok(true)) => {
+            let problem = match with_timeout(RENEW_INTERVAL, renewal).await {
+                Ok(true) => {
                     if let Ok(mut renewed) = self.renewed.lock() {
                         *renewed = Some(before);
                     }
                     continue;
                 }
-                Ok(Ok(false)) => return "it was acquired by another replica".into(),
-                Ok(Err(error)) => api_error_message(&error),
-                Err(_) => "the API server is not responding".into(),
+                Ok(false) => return "it was acquired by another replica".into(),
+                Err(error) => api_error_message(&error),
             };
             if !self.is_held() {
                 return format!(
@@ -129,9 +127,7 @@ impl Lease {
             tracing::warn!("cannot renew the lease: {problem}");
         }
     }
-}
 
-impl Lease {
     /// Releases the lease so that another replica can take it immediately. This replica writes
     /// nothing afterwards.
     pub async fn release(&self) {
@@ -141,13 +137,7 @@ impl Lease {
         tokio::time::sleep(RELEASE_GRACE_PERIOD).await;
         let release = async {
             let found = self.leases.get_opt(NAME).await?;
-            let is_own = |lease: &LeaseObject| {
-                let holder = lease
-                    .spec
-                    .as_ref()
-                    .and_then(|spec| spec.holder_identity.as_deref());
-                holder == Some(&self.identity)
-            };
+            let is_own = |lease: &LeaseObject| holder(lease) == Some(&self.identity);
             match found.filter(is_own) {
                 Some(lease) => write(&self.leases, NO_HOLDER, self.group, Some(lease))
                     .await
@@ -155,13 +145,12 @@ impl Lease {
                 None => Ok(()),
             }
         };
-        let problem = match tokio::time::timeout(RENEW_INTERVAL, release).await {
-            Ok(Ok(())) => {
+        let problem = match with_timeout(RENEW_INTERVAL, release).await {
+            Ok(()) => {
                 tracing::info!("received a shutdown signal; released the lease");
                 return;
             }
-            Ok(Err(error)) => api_error_message(&error),
-            Err(_) => "the API server is not responding".into(),
+            Err(error) => api_error_message(&error),
         };
         tracing::warn!(
             "cannot release the lease on shutdown: {problem}; another replica can take over in {}s",
@@ -201,6 +190,10 @@ pub async fn read_active_group(
     Ok(lease.and_then(|lease| lease.metadata.annotations?.remove(GROUP_ANNOTATION)))
 }
 
+fn holder(lease: &LeaseObject) -> Option<&str> {
+    lease.spec.as_ref()?.holder_identity.as_deref()
+}
+
 /// Takes or renews the lease if possible, and returns it.
 async fn try_acquire(
     leases: &Api<LeaseObject>,
@@ -220,11 +213,7 @@ async fn try_acquire(
             now
         }
     };
-    let holder = found
-        .spec
-        .as_ref()
-        .and_then(|spec| spec.holder_identity.as_deref());
-    if lease_action(holder, identity, since.elapsed()) == LeaseAction::Wait {
+    if lease_action(holder(&found), identity, since.elapsed()) == LeaseAction::Wait {
         return Ok(None);
     }
     write(leases, identity, group, Some(found)).await

@@ -5,6 +5,7 @@
 //! alone does not prove ownership. A CRD that we created can also block the update, because the API
 //! server rejects a spec that lacks a stored version.
 
+use crate::error::none_if_forbidden;
 use crate::names::{FIELD_MANAGER, MANAGED_BY, MANAGED_BY_VALUE, MOVE_MANAGER};
 use cluster_api::api_group::ApiGroup;
 use cluster_api::resources::{Backup, EtcdBackup};
@@ -70,10 +71,7 @@ pub(crate) async fn leftover_crds(client: &Client) -> Result<Vec<String>, kube::
     let crds: Api<CustomResourceDefinition> = Api::all(client.clone());
     let mut names = Vec::new();
     for name in crd_names(ApiGroup::OpenShift) {
-        let found = match crds.get_metadata_opt(&name).await {
-            Err(kube::Error::Api(status)) if status.code == 403 => None,
-            found => found?,
-        };
+        let found = none_if_forbidden(crds.get_metadata_opt(&name).await)?.flatten();
         let found = found.filter(|crd| CrdOwnership::from_metadata(&crd.metadata).is_leftover());
         names.extend(found.map(|crd| crd.name_any()));
     }

@@ -21,19 +21,14 @@ pub struct Lenient<K> {
 impl<'de, K: DeserializeOwned + Resource> Deserialize<'de> for Lenient<K> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let mut value = Value::deserialize(deserializer)?;
-        let object = match K::deserialize(&value) {
-            Ok(object) => Ok(object),
-            Err(_) => {
-                drop_invalid_managed_fields(&mut value);
-                K::deserialize(&value).map_err(|error| {
-                    error
-                        .to_string()
-                        .chars()
-                        .take(MAX_PARSE_ERROR_CHARS)
-                        .collect()
-                })
-            }
-        };
+        let object = K::deserialize(&value).or_else(|_| {
+            drop_invalid_managed_fields(&mut value);
+            K::deserialize(&value)
+        });
+        let object = object.map_err(|error| {
+            let message = error.to_string();
+            message.chars().take(MAX_PARSE_ERROR_CHARS).collect()
+        });
         let text = |field: &str| {
             let field = value.pointer(&format!("/metadata/{field}"));
             field.and_then(Value::as_str).map(String::from)

@@ -56,8 +56,8 @@ pub async fn review_access(client: &Client, token: &str) -> Result<MetricsAccess
         ..SubjectAccessReview::default()
     };
     let answer = rights.create(&PostParams::default(), &asked).await?;
-    match answer.status.is_some_and(|status| status.allowed) {
-        true => Ok(MetricsAccess::Allowed),
-        false => Ok(MetricsAccess::Forbidden),
+    if answer.status.is_some_and(|status| status.allowed) {
+        return Ok(MetricsAccess::Allowed);
     }
+    Ok(MetricsAccess::Forbidden)
 }

@@ -2,7 +2,6 @@
 
 use ring::digest::{SHA256, digest};
 use std::collections::BTreeMap;
-use std::fmt::Write;
 
 /// The API groups that can hold `Backup`s. A cluster uses one of them.
 pub const BACKUP_GROUPS: [&str; 2] = ["lifeboat.etcd.io", "config.openshift.io"];
@@ -100,14 +99,8 @@ pub fn dotless_name(prefix: &str, name: &str, chars: usize) -> String {
 
 /// Returns a prefix of `name` followed by a hash of `whole`.
 fn with_hash_suffix(name: &str, whole: &str, chars: usize) -> String {
-    let mut hash = String::new();
-    for byte in digest(&SHA256, whole.as_bytes())
-        .as_ref()
-        .iter()
-        .take(HASH_CHARS / 2)
-    {
-        let _ = write!(hash, "{byte:02x}");
-    }
+    let mut hash = text::hex::hex(digest(&SHA256, whole.as_bytes()).as_ref());
+    hash.truncate(HASH_CHARS);
     let end = chars.saturating_sub(HASH_CHARS + 1).min(name.len());
     // Object names are ASCII.
     let start = name.get(..end).unwrap_or_default();
@@ -132,6 +125,12 @@ pub const CONTROL_PLANE_ROLE_LABELS: [&str; 4] = [
     // On OpenShift, an arbiter runs etcd without the other control-plane components.
     "node-role.kubernetes.io/arbiter",
 ];
+
+pub fn is_control_plane(labels: &BTreeMap<String, String>) -> bool {
+    CONTROL_PLANE_ROLE_LABELS
+        .iter()
+        .any(|role| labels.contains_key(*role))
+}
 
 pub fn volume_set_name(node: &str) -> String {
     /// Leaves room for the suffix of pod names.

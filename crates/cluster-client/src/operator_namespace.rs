@@ -5,6 +5,7 @@
 //! and `etcd-lifeboat`, which could be any user's project. The latter only counts if an
 //! administrator has granted its operator cluster-wide permissions.
 
+use crate::error::none_if_forbidden;
 use crate::names::{OPERATOR_ACCOUNT, OPERATOR_APP, OWN_NAMESPACE_SUFFIX, default_namespace};
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::Deployment;
@@ -36,13 +37,14 @@ pub(crate) async fn read(
     }
     let bindings: Api<ClusterRoleBinding> = Api::all(client.clone());
     let name = format!("{OPERATOR_ACCOUNT}{OWN_NAMESPACE_SUFFIX}");
-    if none_if_forbidden(bindings.get_metadata_opt(&name).await)?.is_none() {
+    let binding = none_if_forbidden(bindings.get_metadata_opt(&name).await)?;
+    if binding.flatten().is_none() {
         return Ok(alone(openshifts));
     }
     let installed = async |namespace| {
         let all: Api<Deployment> = Api::namespaced(client.clone(), namespace);
         let found = none_if_forbidden(all.get_metadata_opt(OPERATOR_APP).await)?;
-        Ok::<_, kube::Error>(found.and_then(installed_at))
+        Ok::<_, kube::Error>(found.flatten().and_then(installed_at))
     };
     Ok(choose_active(
         installed(openshifts).await?,
@@ -52,14 +54,6 @@ pub(crate) async fn read(
 
 fn installed_at(deployment: PartialObjectMeta<Deployment>) -> Option<Timestamp> {
     Some(deployment.metadata.creation_timestamp?.0)
-}
-
-/// Maps a 403 response to `None`.
-fn none_if_forbidden<T>(read: Result<Option<T>, kube::Error>) -> Result<Option<T>, kube::Error> {
-    match read {
-        Err(kube::Error::Api(status)) if status.code == 403 => Ok(None),
-        read => read,
-    }
 }
 
 fn choose_active(

@@ -1,7 +1,7 @@
 //! Collects a support bundle: custom resources, pods, events and logs, without secrets.
 
-use crate::api_error_message;
 use crate::api_group::read_group;
+use crate::error::{api_error_message, with_timeout};
 use crate::names::{
     CRON_APP, ETCD_POD_LABELS, ETCD_POD_NAMESPACE, JOB_APP, OPERATOR_APP, SERVER_APP,
     SERVER_CONTAINER, VOLUME_APP, default_namespace,
@@ -26,7 +26,6 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_LOG_LINES: i64 = 5000;
 const MAX_LOG_BYTES: i64 = 4 << 20;
 
-/// A resource type to collect.
 struct ResourceType {
     group: &'static str,
     version: &'static str,
@@ -54,10 +53,8 @@ const fn in_namespace(
     kind: &'static str,
 ) -> ResourceType {
     ResourceType {
-        group,
-        version,
-        kind,
         in_namespace: true,
+        ..cluster_wide(group, version, kind)
     }
 }
 
@@ -115,8 +112,6 @@ pub struct CollectionError {
 enum CollectionErrorCause {
     #[error("{}", api_error_message(.0))]
     Api(Box<kube::Error>),
-    #[error("the API server is not responding")]
-    ApiServerTimeout,
     #[error("the request timed out; the node may be down")]
     NodeTimeout,
 }
@@ -192,22 +187,16 @@ async fn collect(
         Err(error) => bundle.record_problem("read the Kubernetes version", error),
     }
     bundle.write("version.txt", &about)?;
-    match tokio::time::timeout(REQUEST_TIMEOUT, overview::read_overview(client, now)).await {
-        Ok(Ok(overview)) => {
+    match with_timeout(REQUEST_TIMEOUT, overview::read_overview(client, now)).await {
+        Ok(overview) => {
             let overview = overview.with_writes(crate::status::write_check::observe(client).await);
             bundle.write("status.json", &text::escape::json(&overview)?)?;
         }
-        Ok(Err(error)) => bundle.record_problem("read the backup status", error),
-        Err(_) => bundle.record_problem(
-            "read the backup status",
-            CollectionErrorCause::ApiServerTimeout,
-        ),
+        Err(error) => bundle.record_problem("read the backup status", error),
     }
     // If the API group cannot be read, the objects cannot be listed either.
-    let reading = tokio::time::timeout(REQUEST_TIMEOUT, read_group(client));
-    let group = reading
-        .await
-        .map_or(ApiGroup::default(), Result::unwrap_or_default);
+    let group = with_timeout(REQUEST_TIMEOUT, read_group(client)).await;
+    let group = group.unwrap_or_default();
     for objects in backup_resource_types(group).iter().chain(&RESOURCE_TYPES) {
         for namespace in namespaces(objects) {
             let (name, listed) = list(client, objects, namespace).await;
@@ -265,14 +254,11 @@ async fn list(
         Some(namespace) => format!("{}-{namespace}", resource.plural),
         None => resource.plural.clone(),
     };
-    let params = ListParams::default();
-    let listing = all.list(&params);
-    let listed = match tokio::time::timeout(REQUEST_TIMEOUT, listing).await {
-        Err(_) => Err(CollectionErrorCause::ApiServerTimeout),
+    let listed = match with_timeout(REQUEST_TIMEOUT, all.list(&ListParams::default())).await {
         // The CRD is not installed.
-        Ok(Err(kube::Error::Api(status))) if status.code == 404 => Ok(Vec::new()),
-        Ok(Err(error)) => Err(error.into()),
-        Ok(Ok(list)) => Ok(list
+        Err(kube::Error::Api(status)) if status.code == 404 => Ok(Vec::new()),
+        Err(error) => Err(error.into()),
+        Ok(list) => Ok(list
             .items
             .into_iter()
             .filter(|object| is_ours(objects.kind, object))
@@ -433,14 +419,12 @@ async fn collect_logs(
 ) -> Result<(), BundleError> {
     let pods: Api<Pod> = Api::namespaced(client.clone(), namespace);
     let params = ListParams::default().labels(labels);
-    let mut unlisted = |cause: CollectionErrorCause| {
-        bundle.record_problem(format!("collect pod logs in namespace {namespace}"), cause);
-        Ok(())
-    };
-    let listed = match tokio::time::timeout(REQUEST_TIMEOUT, pods.list(&params)).await {
-        Ok(Ok(listed)) => listed,
-        Ok(Err(error)) => return unlisted(error.into()),
-        Err(_) => return unlisted(CollectionErrorCause::ApiServerTimeout),
+    let listed = match with_timeout(REQUEST_TIMEOUT, pods.list(&params)).await {
+        Ok(listed) => listed,
+        Err(error) => {
+            bundle.record_problem(format!("collect pod logs in namespace {namespace}"), error);
+            return Ok(());
+        }
     };
     for pod in listed {
         let name = pod.name_any();
@@ -468,15 +452,11 @@ async fn collect_logs(
                 ..LogParams::default()
             };
             let suffix = if previous { ".previous" } else { "" };
+            let action = format!("read the logs of pod {name}");
             match tokio::time::timeout(REQUEST_TIMEOUT, pods.logs(&name, &params)).await {
                 Ok(Ok(log)) => bundle.write(&format!("log-{name}{suffix}.txt"), &log)?,
-                Ok(Err(error)) => {
-                    bundle.record_problem(format!("read the logs of pod {name}"), error)
-                }
-                Err(_) => bundle.record_problem(
-                    format!("read the logs of pod {name}"),
-                    CollectionErrorCause::NodeTimeout,
-                ),
+                Ok(Err(error)) => bundle.record_problem(action, error),
+                Err(_) => bundle.record_problem(action, CollectionErrorCause::NodeTimeout),
             }
         }
     }

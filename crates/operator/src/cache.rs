@@ -5,10 +5,10 @@ use crate::state::SharedOperatorState;
 use cluster_api::api_group::ApiGroup;
 use cluster_api::resources::{Backup, EtcdBackup, NodeBackup};
 use cluster_client::lenient_decode::Lenient;
-use cluster_client::names::CONTROL_PLANE_ROLE_LABELS;
+use cluster_client::names::is_control_plane;
 use cluster_client::names::{CRON_APP, JOB_APP, SERVER_APP, VOLUME_APP};
 use cluster_client::watch::backoff::WatchErrorLog;
-use cluster_client::watch::stream::watch_objects;
+use cluster_client::watch::watch_objects;
 use futures::{Stream, StreamExt};
 use k8s_openapi::api::apps::v1::{DaemonSet, StatefulSet};
 use k8s_openapi::api::batch::v1::{CronJob, Job};
@@ -72,48 +72,37 @@ impl Cache {
             state,
             tasks,
         };
-        let of_cluster = (
-            Api::<Lenient<PartialObjectMeta<Node>>>::all(client.clone()),
-            Api::<Lenient<NodeBackup>>::all(client.clone()),
-        );
-        let sets: Api<Lenient<DaemonSet>> = Api::namespaced(client.clone(), namespace);
-        let pods: Api<Lenient<Pod>> = Api::namespaced(client.clone(), namespace);
-        let nodes = starter.watch_nodes(watch_objects(of_cluster.0, all()));
-        // Keep `managedFields`: they give the time of the node's last write by the API server's
-        // clock.
-        let node_backups = starter.start_watch(watch_objects(of_cluster.1, all()), always_changed);
-        let daemon_sets =
-            starter.watch_without_managed_fields(watch_objects(sets, apps(&[SERVER_APP])));
-        let pods = starter.watch_without_managed_fields(watch_objects(
-            pods,
-            apps(&[SERVER_APP, JOB_APP, VOLUME_APP]),
-        ));
-        let backups: Api<Lenient<Backup>> = Api::all_with(client.clone(), &group);
-        let requests: Api<Lenient<EtcdBackup>> = Api::all_with(client.clone(), &group);
-        let jobs: Api<Lenient<Job>> = Api::namespaced(client.clone(), namespace);
-        let cron_jobs: Api<Lenient<CronJob>> = Api::namespaced(client.clone(), namespace);
-        let pvcs: Api<Lenient<PersistentVolumeClaim>> = Api::namespaced(client.clone(), namespace);
-        let volume_sets: Api<Lenient<StatefulSet>> = Api::namespaced(client.clone(), namespace);
-        let backups = starter.watch_without_managed_fields(watch_objects(backups, all()));
-        let requests = starter.watch_without_managed_fields(watch_objects(requests, all()));
-        let jobs =
-            starter.watch_without_managed_fields(watch_objects(jobs, apps(&[CRON_APP, JOB_APP])));
-        let cron_jobs =
-            starter.watch_without_managed_fields(watch_objects(cron_jobs, apps(&[CRON_APP])));
-        let pvcs = starter.watch_without_managed_fields(watch_objects(pvcs, all()));
-        let volume_sets =
-            starter.watch_without_managed_fields(watch_objects(volume_sets, apps(&[VOLUME_APP])));
         let cache = Arc::new(Cache {
-            backups,
-            requests,
-            jobs,
-            pods,
-            nodes,
-            node_backups,
-            daemon_sets,
-            cron_jobs,
-            pvcs,
-            volume_sets,
+            nodes: starter.watch_nodes(watch_objects(Api::all(client.clone()), all())),
+            // Keep `managedFields`: they give the time of the node's last write by the API server's
+            // clock.
+            node_backups: starter.start_watch(
+                watch_objects(Api::all(client.clone()), all()),
+                always_changed,
+            ),
+            daemon_sets: starter.watch(
+                Api::namespaced(client.clone(), namespace),
+                apps(&[SERVER_APP]),
+            ),
+            pods: starter.watch(
+                Api::namespaced(client.clone(), namespace),
+                apps(&[SERVER_APP, JOB_APP, VOLUME_APP]),
+            ),
+            backups: starter.watch(Api::all_with(client.clone(), &group), all()),
+            requests: starter.watch(Api::all_with(client.clone(), &group), all()),
+            jobs: starter.watch(
+                Api::namespaced(client.clone(), namespace),
+                apps(&[CRON_APP, JOB_APP]),
+            ),
+            cron_jobs: starter.watch(
+                Api::namespaced(client.clone(), namespace),
+                apps(&[CRON_APP]),
+            ),
+            pvcs: starter.watch(Api::namespaced(client.clone(), namespace), all()),
+            volume_sets: starter.watch(
+                Api::namespaced(client.clone(), namespace),
+                apps(&[VOLUME_APP]),
+            ),
             changes,
             configuration_is_ready: watch::Sender::new(false),
             is_ready: watch::Sender::new(false),
@@ -151,14 +140,10 @@ impl Cache {
         self.is_ready.send_replace(true);
     }
 
-    /// Returns the nodes that have one of the `CONTROL_PLANE_ROLE_LABELS` labels.
     pub(crate) fn control_plane(&self) -> Vec<Arc<PartialObjectMeta<Node>>> {
-        let has_role = |node: &Arc<PartialObjectMeta<Node>>| {
-            CONTROL_PLANE_ROLE_LABELS
-                .iter()
-                .any(|role| node.labels().contains_key(*role))
-        };
-        self.nodes.state().into_iter().filter(has_role).collect()
+        let mut nodes = self.nodes.state();
+        nodes.retain(|node| is_control_plane(node.labels()));
+        nodes
     }
 
     /// Returns whether an RKE2 node runs etcd as a dedicated user. A node restart can change this.
@@ -339,10 +324,8 @@ impl WatchStarter<'_> {
     }
 
     /// Caches objects without `managedFields`, which would take half of the memory.
-    fn watch_without_managed_fields<K: Watched>(
-        &mut self,
-        stream: impl WatchEventStream<Lenient<K>>,
-    ) -> Store<K> {
+    fn watch<K: Watched>(&mut self, api: Api<Lenient<K>>, config: watcher::Config) -> Store<K> {
+        let stream = watch_objects(api, config);
         let reduced = stream.modify(|object| object.managed_fields_mut().clear());
         self.start_watch(reduced, always_changed)
     }

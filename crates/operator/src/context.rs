@@ -8,12 +8,12 @@ use cluster_api::resources::Backup;
 use cluster_client::cluster_info::ClusterInfo;
 use cluster_client::error::ignore_not_found;
 use cluster_client::lease::Lease;
-use cluster_client::names::FIELD_MANAGER;
+use cluster_client::names::{FIELD_MANAGER, STATE_CONFIG_MAP};
 use cluster_client::node_layout::HostAccess;
 use cluster_client::status::conditions::{ConditionUpdate, find_condition};
 use cluster_client::status::events::EventPublisher;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::ObjectReference;
+use k8s_openapi::api::core::v1::{ConfigMap, ObjectReference};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::api::{Api, ListParams, Patch, PatchParams};
 use kube::{Client, Resource, ResourceExt};
@@ -124,6 +124,20 @@ impl Context {
             applied => drop(applied?),
         }
         Ok(())
+    }
+
+    /// Applies the keys that `manager` owns in the operator's state ConfigMap.
+    pub(crate) async fn apply_state(&self, manager: &str, data: Value) -> Result<(), kube::Error> {
+        let maps: Api<ConfigMap> = Api::namespaced(self.client.clone(), &self.cluster.namespace);
+        let patch = Patch::Apply(json!({
+            "apiVersion": "v1",
+            "kind": "ConfigMap",
+            "metadata": {"name": STATE_CONFIG_MAP},
+            "data": data,
+        }));
+        let params = PatchParams::apply(manager).force();
+        let written = self.write(maps.patch(STATE_CONFIG_MAP, &params, &patch));
+        written.await.map(drop)
     }
 
     /// Applies a `Backup` condition as `manager`, and publishes an event if it changed.

@@ -43,11 +43,9 @@ pub(crate) const VOLUMES: &str = "volumes";
 /// Evaluates whether backups are up to date.
 pub(crate) const FRESHNESS: &str = "freshness";
 
-/// A set of controller names.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ControllerSet(BTreeSet<&'static str>);
 
-/// A name in the list of controllers is unknown.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct UnknownController(String);

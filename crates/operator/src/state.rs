@@ -23,7 +23,6 @@ pub struct EvaluatedNode {
     pub advanced_at: Option<Timestamp>,
 }
 
-/// A snapshot of the operator's state.
 #[derive(Debug, Clone, Default)]
 pub struct OperatorState {
     /// Whether this replica is the active one.
@@ -72,12 +71,8 @@ impl SharedOperatorState {
         let key = format!("{kind}/{name}");
         self.update(|state| match problem {
             Some((_, problem)) => {
-                if state
-                    .unreadable
-                    .insert(key.clone(), problem.clone())
-                    .as_ref()
-                    != Some(&problem)
-                {
+                let before = state.unreadable.insert(key.clone(), problem.clone());
+                if before.as_ref() != Some(&problem) {
                     tracing::error!(
                         "ignoring unreadable object {key}: {problem}; inspect it with \
                          kubectl get -o yaml"

@@ -1,7 +1,8 @@
 //! Manages a temporary pod that reads the backup volume of a lost node.
 
 use crate::objects::pod::{
-    exclude_node_affinity, in_service_tolerations, restricted_security_context, runtime_seccomp,
+    exclude_node_affinity, in_service_tolerations, pvc_volume, restricted_security_context,
+    runtime_seccomp, volume_mount,
 };
 use crate::objects::volume_set::volume_claim_name;
 use cluster_client::api_error_message;
@@ -15,8 +16,7 @@ use cluster_client::pods::problems::pod_problem;
 use cluster_client::pods::servers::ServerPod;
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::{
-    Container, Node, PersistentVolumeClaim, PersistentVolumeClaimVolumeSource, Pod,
-    PodSecurityContext, PodSpec, Volume, VolumeMount,
+    Container, Node, PersistentVolumeClaim, Pod, PodSecurityContext, PodSpec,
 };
 use kube::api::{Api, DeleteParams, ListParams, ObjectMeta, PostParams};
 use kube::{Client, ResourceExt};
@@ -179,22 +179,10 @@ pub(crate) fn pod(image: &str, pvc: &str, lost: &str) -> Pod {
                     format!("--backup-path={VOLUME_MOUNT}"),
                 ]),
                 security_context: Some(restricted_security_context(&[])),
-                volume_mounts: Some(vec![VolumeMount {
-                    name: BACKUP_VOLUME.into(),
-                    mount_path: VOLUME_MOUNT.into(),
-                    read_only: Some(true),
-                    ..VolumeMount::default()
-                }]),
+                volume_mounts: Some(vec![volume_mount(BACKUP_VOLUME, VOLUME_MOUNT, true)]),
                 ..Container::default()
             }],
-            volumes: Some(vec![Volume {
-                name: BACKUP_VOLUME.into(),
-                persistent_volume_claim: Some(PersistentVolumeClaimVolumeSource {
-                    claim_name: pvc.into(),
-                    ..PersistentVolumeClaimVolumeSource::default()
-                }),
-                ..Volume::default()
-            }]),
+            volumes: Some(vec![pvc_volume(BACKUP_VOLUME, pvc)]),
             ..PodSpec::default()
         }),
         ..Pod::default()

@@ -25,7 +25,6 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use tokio::sync::watch;
 
-/// The configuration of a backup server.
 pub struct ServerOptions {
     pub node: NodeOptions,
     pub backup_path: PathBuf,
@@ -35,7 +34,6 @@ pub struct ServerOptions {
     pub defragment_between: Option<DefragWindow>,
     /// The address for `/metrics`, `/healthz` and `/readyz`.
     pub listen: SocketAddr,
-    /// Runs the upgrade check on a backup directory.
     pub check_upgrade: UpgradeCheckFn,
     /// Also serves `/metrics` over TLS.
     #[cfg(feature = "kubernetes")]

@@ -2,8 +2,8 @@
 
 use crate::plan::{BackupPlan, DEFAULT_ORIGIN, ScheduleSettings};
 use crate::run_failure::{RunFailure, classify};
-use crate::state::ServerState;
 use crate::state::inventory::has_passed;
+use crate::state::{ServerState, locked};
 use crate::supervisor;
 use crate::tasks::change_log::{ChangeLogTask, FINAL_FLUSH_TIMEOUT};
 use crate::tasks::defrag::Defragmenter;
@@ -32,7 +32,7 @@ use std::collections::BTreeSet;
 use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
@@ -126,12 +126,21 @@ impl MainLoop {
         tracing::info!("stopped");
     }
 
+    /// Runs `work` on the backup directory without blocking on a hung disk.
+    async fn in_backup_dir<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Path) -> T + Send + 'static,
+    ) -> Result<T, disk::DiskHangError> {
+        let path = self.backup_path.clone();
+        self.disk
+            .run("opening the backup directory", move || work(&path))
+            .await
+    }
+
     /// Polls the server lock, so that this server stops reporting while another one holds it.
     async fn watch_server_lock(&self) {
         loop {
-            let path = self.backup_path.clone();
-            let asking = move || ServerLock::is_held(&path);
-            let is_taken = self.disk.run("opening the backup directory", asking).await;
+            let is_taken = self.in_backup_dir(ServerLock::is_held).await;
             self.state.set_standby(matches!(is_taken, Ok(Ok(true))));
             tokio::time::sleep(LOCK_POLL_INTERVAL).await;
         }
@@ -144,14 +153,14 @@ impl MainLoop {
         // The claim is held until this server acquires the lock.
         let mut claim = None;
         while !self.stop.wanted() {
-            let path = self.backup_path.clone();
             let is_in_pod = self.is_in_pod;
-            let taking = move || match !is_in_pod && ServerLock::is_claimed(&path)? {
-                true => Ok(None),
-                false => ServerLock::try_acquire(&path),
+            let taking = move |path: &Path| {
+                if !is_in_pod && ServerLock::is_claimed(path)? {
+                    return Ok(None);
+                }
+                ServerLock::try_acquire(path)
             };
-            let taken = self.disk.run("opening the backup directory", taking).await;
-            match taken {
+            match self.in_backup_dir(taking).await {
                 Ok(Ok(Some(seat))) => {
                     self.state.set_standby(false);
                     return Some(seat);
@@ -167,12 +176,7 @@ impl MainLoop {
                         reported = true;
                     }
                     if self.is_in_pod && claim.is_none() {
-                        let path = self.backup_path.clone();
-                        let claiming = move || ServerLock::claim(&path);
-                        let claimed = self
-                            .disk
-                            .run("opening the backup directory", claiming)
-                            .await;
+                        let claimed = self.in_backup_dir(ServerLock::claim).await;
                         claim = claimed.ok().and_then(Result::ok).flatten();
                     }
                     self.stop.sleep(LOCK_POLL_INTERVAL).await;
@@ -194,13 +198,8 @@ impl MainLoop {
 
     /// Returns whether this server must yield the server lock to one in a pod.
     async fn is_claimed_by_pod(&self) -> bool {
-        if self.is_in_pod {
-            return false;
-        }
-        let path = self.backup_path.clone();
-        let asking = move || ServerLock::is_claimed(&path);
-        let asked = self.disk.run("opening the backup directory", asking).await;
-        matches!(asked, Ok(Ok(true)))
+        let is_claimed = self.in_backup_dir(ServerLock::is_claimed);
+        !self.is_in_pod && matches!(is_claimed.await, Ok(Ok(true)))
     }
 
     /// Waits until a server in a pod claims the server lock.
@@ -478,14 +477,9 @@ impl MainLoop {
             let member = MemberClient::connect(&node.main.connection).await.ok()?;
             // A learner refuses to list the members, and etcd counts that as a failed request.
             let status = member.status().await.ok().filter(|own| !own.learner)?;
-            let voters: Vec<_> = member
-                .members()
-                .await
-                .ok()?
-                .iter()
-                .filter(|peer| !peer.learner)
-                .map(|peer| peer.id)
-                .collect();
+            let members = member.members().await.ok()?;
+            let voters = members.iter().filter(|peer| !peer.learner);
+            let voters: Vec<_> = voters.map(|peer| peer.id).collect();
             Some(stagger::start_delay(
                 &voters,
                 status.member_id,
@@ -541,10 +535,6 @@ impl MainLoop {
         made.map_err(|error| classify(error, node.is_guessed))
     }
 
-    fn hung(&self) -> MutexGuard<'_, BTreeSet<PathBuf>> {
-        self.hung.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Takes a backup in the repository at `path`.
     async fn back_up_into(
         &self,
@@ -561,7 +551,7 @@ impl MainLoop {
         let state = self.state.clone();
         let runner = BackupRunner {
             repository,
-            has_hung: self.hung().contains(path),
+            has_hung: locked(&self.hung).contains(path),
             disk: self.disk.clone(),
             now: Timestamp::now,
             monitor: Arc::new(UntilStopped(self.stop.clone(), NoopMonitor)),
@@ -574,8 +564,8 @@ impl MainLoop {
         let run = AssertUnwindSafe(self.stop.or_end(runner.run(settings, keep)));
         let made = run.catch_unwind().await.unwrap_or(Err(BackupRunError::Bug));
         match &made {
-            Ok(_) => self.hung().remove(path),
-            Err(BackupRunError::DiskHangs(_)) => self.hung().insert(path.into()),
+            Ok(_) => locked(&self.hung).remove(path),
+            Err(BackupRunError::DiskHangs(_)) => locked(&self.hung).insert(path.into()),
             Err(_) => false,
         };
         let made = made?;

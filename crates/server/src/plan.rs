@@ -17,7 +17,6 @@ pub enum BackupPlan {
     Reading,
 }
 
-/// The backup schedule and retention policy.
 #[derive(Debug, Clone)]
 pub struct ScheduleSettings {
     /// The schedule as the user wrote it.

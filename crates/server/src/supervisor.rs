@@ -9,7 +9,6 @@ use tokio::task::JoinHandle;
 /// Keeps a recurring panic from flooding the log.
 const RESTART_DELAY: Duration = Duration::from_secs(30);
 
-/// Spawns `work` as a supervised task.
 pub(crate) fn spawn<F: Future<Output = ()> + Send + 'static>(
     what: &'static str,
     work: impl FnMut() -> F + Send + 'static,

@@ -1,6 +1,6 @@
 //! Copies a node's verified backups to a volume and reports the volume's status.
 
-use crate::cluster::node_backup::{in_cluster_client, newest_entries};
+use crate::cluster::node_backup::{format_timestamp, in_cluster_client, newest_entries};
 use crate::cluster::volume_status;
 use crate::supervisor;
 use crate::tasks::scrub::ScrubTask;
@@ -226,7 +226,7 @@ fn read_status(volume: &Path) -> VolumeStatus {
     });
     let (backups, kept) = newest_entries(&entries);
     VolumeStatus {
-        checked_at: Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string(),
+        checked_at: format_timestamp(Timestamp::now()),
         last_copied: backups.first().cloned(),
         kept,
         problem,

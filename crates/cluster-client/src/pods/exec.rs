@@ -63,7 +63,6 @@ const MAX_COMPLAINT_BYTES: u64 = 4096;
 const MAX_WORD_BYTES: usize = 4096;
 const MAX_RESULT_BYTES: usize = 16 << 20;
 
-/// The reason why a command could not be run in a pod, or its result not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum ExecError {
     #[error("the API server is not responding")]
@@ -162,9 +161,8 @@ pub async fn watch(
     silent_at_most: Duration,
     hear: &dyn Fn(&str),
 ) -> Result<Said, ExecError> {
-    let no_stream = || ExecError::NoStream;
-    let mut stdout = process.stdout().ok_or_else(no_stream)?;
-    let mut stderr = process.stderr().ok_or_else(no_stream)?;
+    let mut stdout = process.stdout().ok_or(ExecError::NoStream)?;
+    let mut stderr = process.stderr().ok_or(ExecError::NoStream)?;
     let ending = ending(process);
     let (mut results, mut words) = (vec![0; CHUNK_BYTES], vec![0; MAX_WORD_BYTES]);
     let (mut said, mut rest, mut complaint) = (Vec::new(), Vec::new(), None);

@@ -1,7 +1,6 @@
 //! Finds backup server pods ([`servers`]), runs commands in them ([`exec`], [`remote_process`]) and
 //! explains why a pod is not running ([`problems`]).
 
-pub(crate) mod events;
 pub mod exec;
 pub mod hold;
 pub mod problems;

@@ -1,7 +1,8 @@
 //! Describes why a pod is not running and suggests remedies.
 
 use crate::names::SERVER_APP;
-use k8s_openapi::api::core::v1::{ContainerState, Pod};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{ContainerState, Event, Pod};
 use kube::ResourceExt;
 use serde_json::json;
 use std::sync::Arc;
@@ -44,9 +45,10 @@ pub(crate) fn with_remedy(problem: &str) -> Option<String> {
     let mut known = REMEDIES.iter();
     let (words, remedy) = known.find(|(words, _)| problem.contains(words))?;
     let (before, after) = problem.split_once(words)?;
-    let after = match TRUNCATE_AFTER.contains(words) {
-        true => after.split(": ").next().unwrap_or_default(),
-        false => after.trim_end_matches('.'),
+    let after = if TRUNCATE_AFTER.contains(words) {
+        after.split(": ").next().unwrap_or_default()
+    } else {
+        after.trim_end_matches('.')
     };
     Some(format!("{before}{words}{after}; {remedy}"))
 }
@@ -141,6 +143,35 @@ pub fn pod_problem(pod: &Pod) -> Option<String> {
     // The rest of the scheduler's message is about preemption.
     let message = message.split(". ").next().unwrap_or_default();
     Some(format!("pod {name} cannot be scheduled: {message}"))
+}
+
+/// Fills in the missing message of each waiting container from its pod's newest warning event.
+pub(crate) fn fill_waiting_messages(pods: &mut [Pod], mut events: Vec<Event>) {
+    events.sort_by_key(event_time);
+    for pod in pods {
+        let is_own = |event: &&Event| event.involved_object.uid == pod.metadata.uid;
+        let Some(newest) = events.iter().rfind(is_own) else {
+            continue;
+        };
+        let reason = newest.message.clone().unwrap_or_default();
+        let status = pod.status.iter_mut();
+        let containers = status.flat_map(|status| status.container_statuses.iter_mut().flatten());
+        for container in containers {
+            if let Some(ContainerState {
+                waiting: Some(waiting),
+                ..
+            }) = &mut container.state
+                && waiting.message.as_ref().is_none_or(String::is_empty)
+            {
+                waiting.message = Some(reason.clone());
+            }
+        }
+    }
+}
+
+pub(crate) fn event_time(event: &Event) -> Option<Timestamp> {
+    let last = event.last_timestamp.as_ref().map(|time| time.0);
+    last.or(event.event_time.as_ref().map(|time| time.0))
 }
 
 #[cfg(test)]

@@ -4,19 +4,19 @@ use crate::api_group::{list_ignored_objects, read_group};
 use crate::cluster_info;
 use crate::cluster_info::ClusterInfo;
 use crate::crd_schema::CrdProblems;
+use crate::error::none_if_forbidden;
 use crate::lease;
 use crate::legacy_crds;
 use crate::lenient_decode;
 use crate::lenient_decode::Lenient;
-use crate::names::CONTROL_PLANE_ROLE_LABELS;
+use crate::names::is_control_plane;
 use crate::names::{OPERATOR_APP, SERVER_APP};
 use crate::node_backups::{creation_time, estimate_newest_seen_at};
 use crate::operator_namespace;
-use crate::pods::events::fill_waiting_messages;
-use crate::pods::problems::{server_problem, with_remedy};
+use crate::pods::problems::{event_time, fill_waiting_messages, server_problem, with_remedy};
 use crate::status::operator_problem::OperatorHealth;
-use crate::status::upgrade;
 use crate::status::write_check::EtcdWrites;
+use crate::status::{offsite, upgrade};
 use cluster_api::annotations::placement::has_server_pods;
 use cluster_api::conditions::StatusReason;
 use cluster_api::freshness::{NodeFreshness, NodeObservation, evaluate_node};
@@ -44,11 +44,10 @@ const NO_CONTROL_PLANE_NODE: &str = "cannot schedule backup servers: no node has
  `etcd-lifeboat backup-server` as a service on each host. See docs/how-to/systemd.md";
 
 /// The state of a cluster's backups. Scripts depend on its JSON format.
-#[derive(Debug, Clone, Serialize)]
+#[derive(Debug, Clone, Default, Serialize)]
 pub struct ClusterOverview {
     /// Whether no node is stale and there is no problem.
     pub ok: bool,
-    /// Cluster-wide problems.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub problems: Vec<String>,
     /// Issues that an administrator should address soon.
@@ -82,7 +81,6 @@ pub struct NodeOverview {
     pub last_verified: Option<NodeBackupEntry>,
     /// Number of verified backups.
     pub kept: i64,
-    /// When the next run is due.
     pub next_due: Option<String>,
     /// The problem of the node, or why it has nothing to back up.
     pub problem: Option<String>,
@@ -117,9 +115,7 @@ pub async fn read_overview(
         return Ok(ClusterOverview {
             ok: false,
             problems: vec![cluster_info::EXTERNAL_CONTROL_PLANE_MESSAGE.into()],
-            warnings: Vec::new(),
-            etcd_writes: None,
-            nodes: Vec::new(),
+            ..ClusterOverview::default()
         });
     }
     let is_openshift = |info: &ClusterInfo| info.platform == Platform::OpenShift;
@@ -235,10 +231,7 @@ async fn last_pod_rejection(
     let refusals = "involvedObject.kind=DaemonSet,reason=FailedCreate";
     let listed = lenient_decode::list(&events, &ListParams::default().fields(refusals)).await;
     let events = none_if_forbidden(listed)?.map(|(events, _)| events);
-    let newest = events.into_iter().flatten().max_by_key(|event| {
-        let counted = event.last_timestamp.as_ref().map(|time| time.0);
-        counted.or_else(|| event.event_time.as_ref().map(|time| time.0))
-    });
+    let newest = events.into_iter().flatten().max_by_key(event_time);
     Ok(newest.and_then(|event| event.message.clone()))
 }
 
@@ -269,21 +262,21 @@ impl OverviewInputs {
         let copies = || nodes.iter().filter_map(|row| row.offsite.as_ref());
         let stale = nodes.iter().filter_map(|row| {
             let offsite = row.offsite.as_ref()?;
-            crate::status::offsite::stale_problem(&row.node, offsite, now)
+            offsite::stale_problem(&row.node, offsite, now)
         });
         problems.extend(stale);
         let lost = nodes.iter().filter_map(|row| {
             let offsite = row.offsite.as_ref()?;
             Some([
-                crate::status::offsite::unrestorable_warning(&row.node, offsite),
-                crate::status::offsite::duplicate_uploader_warning(&row.node, offsite),
+                offsite::unrestorable_warning(&row.node, offsite),
+                offsite::duplicate_uploader_warning(&row.node, offsite),
             ])
         });
         let upgrades = nodes.iter().filter_map(|row| row.next_upgrade.as_ref());
         let warnings = lost
             .flatten()
             .flatten()
-            .chain(crate::status::offsite::untested_key_warning(copies(), now))
+            .chain(offsite::untested_key_warning(copies(), now))
             .chain(upgrade::blocked_warning(upgrades, now))
             .collect();
         ClusterOverview {
@@ -333,9 +326,7 @@ impl OverviewInputs {
         let mut rows = Vec::new();
         for node in &self.nodes {
             let name = node.name_any();
-            let has_role = CONTROL_PLANE_ROLE_LABELS
-                .iter()
-                .any(|role| node.labels().contains_key(*role));
+            let has_role = is_control_plane(node.labels());
             let report = self.reports.get(&name);
             // A node that has lost its role still has its backups.
             if !has_role && report.is_none() {
@@ -375,14 +366,6 @@ fn empty_if_not_found<K>(
             unreadable.extend(problems);
             objects
         }),
-    }
-}
-
-/// Maps a 403 response to `None`, so that the rest of the overview is still shown.
-fn none_if_forbidden<T>(answer: Result<T, kube::Error>) -> Result<Option<T>, kube::Error> {
-    match answer {
-        Err(kube::Error::Api(status)) if status.code == 403 => Ok(None),
-        answer => answer.map(Some),
     }
 }
 

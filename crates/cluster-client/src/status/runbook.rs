@@ -6,8 +6,8 @@ use crate::cluster_info::{read_cluster_info, read_namespace};
 use crate::error::{ApiError, api_error_message};
 use crate::lenient_decode;
 use crate::lenient_decode::Lenient;
-use crate::names::CONTROL_PLANE_ROLE_LABELS;
 use crate::names::SERVER_APP;
+use crate::names::is_control_plane;
 use cluster_api::offsite_target::OffsiteTarget;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::DaemonSet;
@@ -82,20 +82,16 @@ pub async fn read_runbook_inputs(client: &Client) -> Result<RunbookInputs, kube:
     let servers = ListParams::default().labels(&format!("app={SERVER_APP}"));
     let sets: Api<Lenient<DaemonSet>> = Api::namespaced(client.clone(), &namespace);
     // Omit whatever the user is not allowed to read.
-    let sets = lenient_decode::list(&sets, &servers)
-        .await
-        .unwrap_or_default()
-        .0;
+    let sets = lenient_decode::list(&sets, &servers).await;
+    let (sets, _) = sets.unwrap_or_default();
     let image = sets.into_iter().find_map(|set| {
         let pod = set.spec?.template.spec?;
         pod.containers.into_iter().next()?.image
     });
     let volumes: Api<Lenient<PersistentVolume>> = Api::all(client.clone());
     let all = ListParams::default();
-    let volumes = lenient_decode::list(&volumes, &all)
-        .await
-        .unwrap_or_default()
-        .0;
+    let volumes = lenient_decode::list(&volumes, &all).await;
+    let (volumes, _) = volumes.unwrap_or_default();
     let targets = Api::<OffsiteTarget>::all(client.clone()).list(&all).await;
     let targets = targets.map(|found| found.items).unwrap_or_default();
     Ok(RunbookInputs {
@@ -114,14 +110,9 @@ pub async fn read_runbook_inputs(client: &Client) -> Result<RunbookInputs, kube:
 async fn read_nodes(client: &Client) -> Result<Vec<RunbookNode>, kube::Error> {
     let nodes: Api<Lenient<Node>> = Api::all(client.clone());
     let (nodes, _) = lenient_decode::list(&nodes, &ListParams::default()).await?;
-    let is_control_plane = |node: &&Node| {
-        CONTROL_PLANE_ROLE_LABELS
-            .iter()
-            .any(|role| node.labels().contains_key(*role))
-    };
     let mut nodes: Vec<_> = nodes
         .iter()
-        .filter(is_control_plane)
+        .filter(|node| is_control_plane(node.labels()))
         .map(to_runbook_node)
         .collect();
     nodes.sort_by(|one, other| one.name.cmp(&other.name));

@@ -13,6 +13,7 @@
 //!   expired events.
 
 use crate::cluster_info::read_namespace;
+use crate::error::none_if_forbidden;
 use crate::lease;
 use crate::status::operator_problem::MAX_LEASE_AGE;
 use jiff::Timestamp;
@@ -140,10 +141,8 @@ async fn poll(client: &Client) -> Option<EtcdWrites> {
 }
 
 async fn sample(client: &Client, namespace: &str) -> Option<Sample> {
-    let renewed_at = match lease::renewed_by_holder_at(client, namespace).await {
-        Err(kube::Error::Api(status)) if status.code == 403 => None,
-        read => read.ok()?,
-    };
+    let renewed_at = lease::renewed_by_holder_at(client, namespace).await;
+    let renewed_at = none_if_forbidden(renewed_at).ok()?.flatten();
     let nodes: Api<Node> = Api::all(client.clone());
     let requested = Instant::now();
     // A list without a resource version is a consistent read, even if the watch cache serves it.

@@ -92,12 +92,10 @@ async fn is_group_in_use(client: &Client, group: ApiGroup, must_be_certain: bool
 }
 
 fn to_backup_change(change: ObjectChange<Backup>) -> BackupChange {
-    match change {
-        ObjectChange::Is(backup) => ObjectChange::Is(Box::new(WatchedBackup {
+    change.map(|backup| {
+        Box::new(WatchedBackup {
             annotations: backup.annotations().clone(),
             spec: backup.spec,
-        })),
-        ObjectChange::Gone => ObjectChange::Gone,
-        ObjectChange::Failed(problem) => ObjectChange::Failed(problem),
-    }
+        })
+    })
 }

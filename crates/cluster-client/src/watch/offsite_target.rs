@@ -11,11 +11,6 @@ use std::future::ready;
 /// target.
 pub fn watch_target(client: Client) -> impl Stream<Item = ObjectChange<OffsiteTargetSpec>> + Send {
     let seen = watch_one::<OffsiteTarget>(Api::all(client), DEFAULT_TARGET);
-    seen.filter_map(|seen| {
-        ready(seen.change.map(|change| match change {
-            ObjectChange::Is(target) => ObjectChange::Is(target.spec),
-            ObjectChange::Gone => ObjectChange::Gone,
-            ObjectChange::Failed(problem) => ObjectChange::Failed(problem),
-        }))
-    })
+    seen.filter_map(|seen| ready(seen.change))
+        .map(|change| change.map(|target| target.spec))
 }

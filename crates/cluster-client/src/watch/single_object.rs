@@ -2,7 +2,7 @@
 
 use crate::lenient_decode::Lenient;
 use crate::watch::backoff::watch_error_message;
-use crate::watch::stream::watch_objects;
+use crate::watch::watch_objects;
 use futures::{Stream, StreamExt};
 use kube::Resource;
 use kube::api::Api;
@@ -18,6 +18,16 @@ pub enum ObjectChange<K> {
     Gone,
     /// The object cannot be read, for the given reason. The watch continues.
     Failed(String),
+}
+
+impl<K> ObjectChange<K> {
+    pub(crate) fn map<T>(self, convert: impl FnOnce(K) -> T) -> ObjectChange<T> {
+        match self {
+            ObjectChange::Is(object) => ObjectChange::Is(convert(object)),
+            ObjectChange::Gone => ObjectChange::Gone,
+            ObjectChange::Failed(problem) => ObjectChange::Failed(problem),
+        }
+    }
 }
 
 #[derive(Debug, PartialEq)]

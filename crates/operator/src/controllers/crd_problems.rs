@@ -26,7 +26,7 @@ pub(crate) async fn run(context: Arc<Context>, cache: Arc<Cache>) {
     if let Some(problem) = &problems.etcd_backup {
         let note = message(problem);
         tracing::warn!("{note}");
-        let crd = reference(&context.cluster.group.crd_name::<EtcdBackup>());
+        let crd = crd_reference(&context.cluster.group.crd_name::<EtcdBackup>());
         let reason = StatusReason::ApiNotSupported;
         context.events.warning(&crd, reason, &note).await;
     }
@@ -44,10 +44,7 @@ pub(crate) async fn run(context: Arc<Context>, cache: Arc<Cache>) {
                 RETRY_DELAY
             }
         };
-        if matches!(
-            tokio::time::timeout(wait, changes.changed()).await,
-            Ok(Err(_))
-        ) {
+        if let Ok(Err(_)) = tokio::time::timeout(wait, changes.changed()).await {
             return;
         }
     }
@@ -61,7 +58,7 @@ fn message(problem: &str) -> String {
     )
 }
 
-fn reference(crd: &str) -> ObjectReference {
+pub(super) fn crd_reference(crd: &str) -> ObjectReference {
     ObjectReference {
         api_version: Some("apiextensions.k8s.io/v1".into()),
         kind: Some("CustomResourceDefinition".into()),
@@ -93,12 +90,8 @@ async fn write_condition(context: &Context, cache: &Cache) -> Result<(), kube::E
             |problem| message(problem),
         ),
     };
+    let others = ExtraStatusFields::default();
     context
-        .write_condition(
-            &backup,
-            CONDITION_FIELD_MANAGER,
-            &update,
-            ExtraStatusFields::default(),
-        )
+        .write_condition(&backup, CONDITION_FIELD_MANAGER, &update, others)
         .await
 }

@@ -1,6 +1,7 @@
 //! Creates `Backup/default` once and never modifies it. Deleting it is an opt-out, which is
 //! recorded in a ConfigMap. Deleting the CRD is not.
 
+use super::crd_problems::crd_reference;
 use super::saved_backups;
 use crate::cache::Cache;
 use crate::context::Context;
@@ -15,16 +16,15 @@ use cluster_api::resources::{
 use cluster_client::api_error_message;
 use cluster_client::lenient_decode::Lenient;
 use cluster_client::names::{DEFAULT_BACKUP_CRD_KEY, FIELD_MANAGER, STATE_CONFIG_MAP};
-use cluster_client::watch::stream::watch_objects;
+use cluster_client::watch::watch_objects;
 use futures::StreamExt;
-use k8s_openapi::api::core::v1::{ConfigMap, ObjectReference};
+use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::Resource;
-use kube::api::{Api, Patch, PatchParams};
+use kube::api::Api;
 use kube::runtime::reflector::ObjectRef;
 use kube::runtime::watcher;
 use serde_json::json;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -164,10 +164,8 @@ async fn reconcile(context: &Context) -> Result<(), kube::Error> {
                     );
                     tracing::info!("{note}");
                     let object = made.object_ref(&context.cluster.group);
-                    context
-                        .events
-                        .normal(&object, StatusReason::DefaultBackupCreated, &note)
-                        .await;
+                    let reason = StatusReason::DefaultBackupCreated;
+                    context.events.normal(&object, reason, &note).await;
                 }
             }
             Decision::Store(memory) => {
@@ -177,29 +175,15 @@ async fn reconcile(context: &Context) -> Result<(), kube::Error> {
                          disabled; recreate Backup/{DEFAULT_BACKUP} to enable them"
                     );
                     tracing::warn!("{note}");
-                    context
-                        .events
-                        .warning(
-                            &crd_reference(context.cluster.group, &seen),
-                            StatusReason::DefaultBackupOptedOut,
-                            &note,
-                        )
-                        .await;
+                    // The event goes on the CRD, because `Backup/default` is gone.
+                    let mut crd = crd_reference(&context.cluster.group.crd_name::<Backup>());
+                    crd.uid = seen.crd_uid;
+                    let reason = StatusReason::DefaultBackupOptedOut;
+                    context.events.warning(&crd, reason, &note).await;
                 }
                 store_state(context, &memory).await?;
             }
         }
-    }
-}
-
-/// Returns the target for events once `Backup/default` is gone.
-fn crd_reference(group: ApiGroup, seen: &ClusterState) -> ObjectReference {
-    ObjectReference {
-        api_version: Some("apiextensions.k8s.io/v1".into()),
-        kind: Some("CustomResourceDefinition".into()),
-        name: Some(group.crd_name::<Backup>()),
-        uid: seen.crd_uid.clone(),
-        ..ObjectReference::default()
     }
 }
 
@@ -286,23 +270,11 @@ fn strict_create_request(
 }
 
 async fn store_state(context: &Context, memory: &StoredState) -> Result<(), kube::Error> {
-    let maps: Api<ConfigMap> = Api::namespaced(context.client.clone(), &context.cluster.namespace);
-    let data = BTreeMap::from([
-        (DEFAULT_BACKUP_CRD_KEY, memory.crd_uid.clone()),
-        (OPTED_OUT, memory.opted_out.to_string()),
-    ]);
-    let map = json!({
-        "apiVersion": "v1",
-        "kind": "ConfigMap",
-        "metadata": {"name": STATE_CONFIG_MAP},
-        "data": data,
+    let data = json!({
+        DEFAULT_BACKUP_CRD_KEY: memory.crd_uid,
+        OPTED_OUT: memory.opted_out.to_string(),
     });
-    let params = PatchParams::apply(FIELD_MANAGER).force();
-    let patch = Patch::Apply(map);
-    context
-        .write(maps.patch(STATE_CONFIG_MAP, &params, &patch))
-        .await?;
-    Ok(())
+    context.apply_state(FIELD_MANAGER, data).await
 }
 
 #[cfg(test)]

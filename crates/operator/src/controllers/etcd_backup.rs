@@ -43,12 +43,8 @@ pub(crate) async fn run(context: Arc<Context>, cache: Arc<Cache>) {
 }
 
 async fn reconcile(context: &Context, cache: &Cache) -> Result<(), kube::Error> {
-    let requests: Vec<_> = cache
-        .requests
-        .state()
-        .into_iter()
-        .filter(|request| request.metadata.deletion_timestamp.is_none())
-        .collect();
+    let mut requests = cache.requests.state();
+    requests.retain(|request| request.metadata.deletion_timestamp.is_none());
     let mut counts: BTreeMap<_, _> = RequestOutcome::ALL
         .into_iter()
         .map(|outcome| (outcome.reason().name(), 0))
@@ -199,6 +195,7 @@ async fn create_job(
     request: &EtcdBackup,
     node: Option<String>,
 ) -> Result<Option<EtcdBackup>, kube::Error> {
+    let fail = |message| write_outcome(context, request, RequestOutcome::Failed, message, None);
     let pvc = Some(&request.spec.pvc_name).filter(|name| !name.is_empty());
     // The name is untrusted and becomes part of an API request path.
     if let Some(pvc) = pvc
@@ -209,20 +206,18 @@ async fn create_job(
             "spec.pvcName {short:?} is not a valid PersistentVolumeClaim name: use only \
              lowercase letters, digits, dashes and dots"
         );
-        return write_outcome(context, request, RequestOutcome::Failed, message, None).await;
+        return fail(message).await;
     }
     let namespace = &context.cluster.namespace;
     if let Some(pvc) = pvc
         && !pvc_exists(&context.client, namespace, pvc).await?
     {
         let message = pvc_missing_message(namespace, "spec.pvcName", pvc);
-        return write_outcome(context, request, RequestOutcome::Failed, message, None).await;
+        return fail(message).await;
     }
     let (origin, policy) = match origin_and_policy(cache, request) {
         Ok(found) => found,
-        Err(InvalidOrigin(message)) => {
-            return write_outcome(context, request, RequestOutcome::Failed, message, None).await;
-        }
+        Err(InvalidOrigin(message)) => return fail(message).await,
     };
     let of = JobOptions {
         namespace,
@@ -254,7 +249,7 @@ async fn create_job(
         }
         Err(kube::Error::Api(status)) if matches!(status.code, 400 | 422) => {
             let message = format!("the API server rejected the backup Job: {}", status.message);
-            return write_outcome(context, request, RequestOutcome::Failed, message, None).await;
+            return fail(message).await;
         }
         Err(error) => return Err(error),
     };
@@ -264,14 +259,8 @@ async fn create_job(
         Some(node) => format!("Job {name} is running on node {node}"),
         None => format!("Job {name} is running"),
     };
-    write_outcome(
-        context,
-        request,
-        RequestOutcome::Pending,
-        message,
-        Some(name),
-    )
-    .await
+    let outcome = RequestOutcome::Pending;
+    write_outcome(context, request, outcome, message, Some(name)).await
 }
 
 /// Returns the named Job if the request owns it, or else the outcome to report for the conflict.

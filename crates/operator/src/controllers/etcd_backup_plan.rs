@@ -59,13 +59,6 @@ pub(crate) fn plan_actions(
     nodes: &[String],
 ) -> Vec<RequestAction> {
     let mut all = Vec::new();
-    let write_outcome = |request: &RequestView, outcome: RequestOutcome, message: String| {
-        RequestAction::WriteOutcome {
-            request: request.name.clone(),
-            outcome,
-            message,
-        }
-    };
     let mut current = None;
     let mut waiting = Vec::new();
     for request in requests {
@@ -85,11 +78,8 @@ pub(crate) fn plan_actions(
         current.get_or_insert(&request.name);
         all.push(if own.is_empty() {
             let job = request.job.as_deref().unwrap_or_default();
-            write_outcome(
-                request,
-                RequestOutcome::Failed,
-                format!("Job {job} was deleted"),
-            )
+            let message = format!("Job {job} was deleted");
+            write_outcome(request, RequestOutcome::Failed, message)
         } else {
             next_action(request, &own, &target_nodes(request, nodes))
         });
@@ -132,6 +122,14 @@ pub(crate) fn plan_actions(
     all
 }
 
+fn write_outcome(request: &RequestView, outcome: RequestOutcome, message: String) -> RequestAction {
+    RequestAction::WriteOutcome {
+        request: request.name.clone(),
+        outcome,
+        message,
+    }
+}
+
 fn target_nodes(request: &RequestView, nodes: &[String]) -> Vec<String> {
     let is_for = |node: &&String| request.node.as_ref().is_none_or(|only| only == *node);
     nodes.iter().filter(is_for).cloned().collect()
@@ -153,11 +151,6 @@ fn no_node_message(request: &RequestView) -> String {
 
 /// Plans the next action for a request that already has a Job.
 fn next_action(request: &RequestView, jobs: &[&JobView], nodes: &[String]) -> RequestAction {
-    let write_outcome = |outcome, message| RequestAction::WriteOutcome {
-        request: request.name.clone(),
-        outcome,
-        message,
-    };
     let on_node = |job: &JobView| match &job.node {
         Some(node) => format!(" on node {node}"),
         None => String::new(),
@@ -181,7 +174,7 @@ fn next_action(request: &RequestView, jobs: &[&JobView], nodes: &[String]) -> Re
             on_node(job),
             pod.collect::<String>()
         );
-        return write_outcome(RequestOutcome::Pending, message);
+        return write_outcome(request, RequestOutcome::Pending, message);
     }
     if request.pvc.is_none()
         && let Some(node) = nodes
@@ -207,10 +200,8 @@ fn next_action(request: &RequestView, jobs: &[&JobView], nodes: &[String]) -> Re
         .collect();
     if failed.is_empty() {
         let places: Vec<_> = jobs.iter().map(|job| place(job)).collect();
-        return write_outcome(
-            RequestOutcome::Completed,
-            format!("backup completed and verified ({})", places.join(", ")),
-        );
+        let message = format!("backup completed and verified ({})", places.join(", "));
+        return write_outcome(request, RequestOutcome::Completed, message);
     }
     let mut message = if request.pvc.is_none() {
         format!("backup failed on {}/{} nodes. ", failed.len(), jobs.len())
@@ -226,7 +217,7 @@ fn next_action(request: &RequestView, jobs: &[&JobView], nodes: &[String]) -> Re
     if had_problem && jobs.iter().all(|job| job.pod_problem.is_none()) {
         message += &format!(" (previous status: {})", request.last_message);
     }
-    write_outcome(RequestOutcome::Failed, message)
+    write_outcome(request, RequestOutcome::Failed, message)
 }
 
 #[cfg(test)]

@@ -34,8 +34,8 @@ use kube::ResourceExt;
 use kube::api::{Api, DeleteParams};
 use kube::core::PartialObjectMeta;
 use policy::schedule::cron::Schedule;
-use policy::schedule::freshness as schedule_freshness;
-use policy::schedule::freshness::Freshness;
+use policy::schedule::freshness::{Freshness, evaluate_freshness};
+use serde_json::Map;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
@@ -92,10 +92,7 @@ pub(crate) async fn run(context: Arc<Context>, cache: Arc<Cache>) {
                 RETRY_DELAY
             }
         };
-        if matches!(
-            tokio::time::timeout(again, changes.changed()).await,
-            Ok(Err(_))
-        ) {
+        if let Ok(Err(_)) = tokio::time::timeout(again, changes.changed()).await {
             return;
         }
     }
@@ -352,9 +349,7 @@ fn evaluate_requests(
         Schedule::parse(&valid.schedule),
         TimeZone::get(&valid.time_zone),
     ) {
-        (Ok(schedule), Ok(zone)) => {
-            schedule_freshness::evaluate_freshness(&schedule, &zone, completed, since, now)
-        }
+        (Ok(schedule), Ok(zone)) => evaluate_freshness(&schedule, &zone, completed, since, now),
         // `validate` has already parsed both.
         _ => Freshness::Pending { until: None },
     };
@@ -385,18 +380,11 @@ fn evaluate_requests(
         );
         return judged(true, StatusReason::BackupsStale, message);
     }
-    match completed {
-        Some(_) => judged(
-            false,
-            StatusReason::AsExpected,
-            "backups are up to date".into(),
-        ),
-        None => judged(
-            false,
-            StatusReason::BackupPending,
-            "the first backup is pending".into(),
-        ),
-    }
+    let (reason, message) = match completed {
+        Some(_) => (StatusReason::AsExpected, "backups are up to date"),
+        None => (StatusReason::BackupPending, "the first backup is pending"),
+    };
+    judged(false, reason, message.into())
 }
 
 async fn write_condition(
@@ -414,18 +402,14 @@ async fn write_condition(
         state.backups.entry(backup.name_any()).or_default().fresh = Some(!judged.degraded);
     });
     let now = Timestamp::now();
-    let evaluated_at = backup.status.as_ref().and_then(|status| {
-        let evaluated_at: Timestamp = status.last_evaluated.as_ref()?.parse().ok()?;
-        Some(evaluated_at)
-    });
+    let status = backup.status.as_ref();
+    let evaluated_at = status.and_then(|status| status.last_evaluated.as_ref()?.parse().ok());
     let is_renewed =
         evaluated_at.is_some_and(|at| now.duration_since(at).abs() < STATUS_REFRESH_INTERVAL);
     let evaluated_at = now.strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
     let others = ExtraStatusFields {
         have_changed: !is_renewed,
-        values: [("lastEvaluated".into(), evaluated_at.into())]
-            .into_iter()
-            .collect(),
+        values: Map::from_iter([("lastEvaluated".into(), evaluated_at.into())]),
     };
     context
         .write_condition(backup, MANAGER, &update, others)

@@ -29,10 +29,7 @@ pub(crate) async fn run<'a>(
             tracing::warn!("controller {name}: {}", api_error_message(&error));
             context.state.count_error(name);
             tokio::time::sleep(RETRY_DELAY).await;
-        } else if matches!(
-            tokio::time::timeout(RESYNC_INTERVAL, changes.changed()).await,
-            Ok(Err(_))
-        ) {
+        } else if let Ok(Err(_)) = tokio::time::timeout(RESYNC_INTERVAL, changes.changed()).await {
             return;
         }
     }

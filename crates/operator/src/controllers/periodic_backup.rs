@@ -206,10 +206,8 @@ async fn apply_objects(
             if !has_sidecars {
                 apply_servers(context, cache, valid, history, owner.as_ref()).await?;
             }
-            return Ok(StatusUpdate::degraded(
-                StatusReason::Invalid,
-                problem.to_string(),
-            ));
+            let message = problem.to_string();
+            return Ok(StatusUpdate::degraded(StatusReason::Invalid, message));
         }
         if has_sidecars {
             let message =

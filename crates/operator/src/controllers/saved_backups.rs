@@ -156,15 +156,12 @@ pub(crate) async fn restore(context: &Context) -> Result<(), kube::Error> {
     adopt_workloads(context, &current.backups).await?;
     let backups = effective_settings(&current.backups, Some(&backups));
     let is_legacy = group == ApiGroup::OpenShift;
-    write(
-        context,
-        &SavedSettings {
-            crd_uid,
-            is_legacy,
-            backups,
-        },
-    )
-    .await
+    let saved = SavedSettings {
+        crd_uid,
+        is_legacy,
+        backups,
+    };
+    write(context, &saved).await
 }
 
 /// Creates or updates a `Backup` with these settings. `followed` is the UID of the original in
@@ -321,20 +318,12 @@ async fn write(context: &Context, saved: &SavedSettings) -> Result<(), kube::Err
              to recreate those resources"
         );
     }
-    let maps: Api<ConfigMap> = Api::namespaced(context.client.clone(), &context.cluster.namespace);
-    let patch = Patch::Apply(json!({
-        "apiVersion": "v1",
-        "kind": "ConfigMap",
-        "metadata": {"name": STATE_CONFIG_MAP},
-        "data": {
-            CRD_KEY: saved.crd_uid,
-            LEGACY_KEY: saved.is_legacy.to_string(),
-            BACKUPS_KEY: text,
-        },
-    }));
-    let params = PatchParams::apply(MANAGER).force();
-    let written = context.write(maps.patch(STATE_CONFIG_MAP, &params, &patch));
-    written.await.map(drop)
+    let data = json!({
+        CRD_KEY: saved.crd_uid,
+        LEGACY_KEY: saved.is_legacy.to_string(),
+        BACKUPS_KEY: text,
+    });
+    context.apply_state(MANAGER, data).await
 }
 
 /// Encodes as many settings as fit, `Backup/default` first. Also returns the number omitted.

@@ -43,10 +43,10 @@ pub(crate) fn volume_health(
     {
         // The pod cannot be scheduled until its new volume has been provisioned.
         let is_new = now.duration_since(creation_time(&pod.metadata)) <= REPORT_TIMEOUT;
-        return match is_unscheduled(pod) && is_new {
-            true => VolumeHealth::Waits,
-            false => VolumeHealth::Failed(problem),
-        };
+        if is_unscheduled(pod) && is_new {
+            return VolumeHealth::Waits;
+        }
+        return VolumeHealth::Failed(problem);
     }
     // Ignore reports from a previous StatefulSet's pod.
     let reported = reported.filter(|(_, at)| since.is_none_or(|since| *at >= since));

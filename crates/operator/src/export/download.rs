@@ -105,19 +105,11 @@ impl ExpectedBackup {
         let snapshot = format!("snapshot_{}.db", arrived.name());
         let sha256 = record.sha256.get(&snapshot).map_or("", String::as_str);
         let sequence = i64::try_from(record.sequence).unwrap_or(i64::MAX);
-        let revision = record.snapshot.revision;
+        let (sequence, revision) = (sequence.to_string(), record.snapshot.revision.to_string());
         for (what, expected, found) in [
             ("name", self.name.as_str(), arrived.name()),
-            (
-                "sequence",
-                &self.sequence.to_string(),
-                &sequence.to_string(),
-            ),
-            (
-                "revision",
-                &self.revision.to_string(),
-                &revision.to_string(),
-            ),
+            ("sequence", &self.sequence.to_string(), &sequence),
+            ("revision", &self.revision.to_string(), &revision),
             ("SHA-256", &self.sha256, sha256),
         ] {
             if expected != found {
@@ -322,34 +314,23 @@ async fn forward_chunks(
 /// Reads the received chunks as one stream.
 struct ChunkReader {
     coming: Receiver<Vec<u8>>,
-    chunk: Vec<u8>,
-    read: usize,
+    chunk: io::Cursor<Vec<u8>>,
 }
 
 impl ChunkReader {
     fn new(coming: Receiver<Vec<u8>>) -> Self {
         ChunkReader {
             coming,
-            chunk: Vec::new(),
-            read: 0,
+            chunk: io::Cursor::default(),
         }
     }
 }
 
 impl Read for ChunkReader {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
-        if self.read == self.chunk.len() {
-            match self.coming.recv() {
-                Ok(chunk) => (self.chunk, self.read) = (chunk, 0),
-                Err(_) => return Ok(0),
-            }
+        if self.chunk.position() == self.chunk.get_ref().len() as u64 {
+            self.chunk = io::Cursor::new(self.coming.recv().unwrap_or_default());
         }
-        let rest = self.chunk.get(self.read..).unwrap_or_default();
-        let count = rest.len().min(buf.len());
-        if let (Some(to), Some(from)) = (buf.get_mut(..count), rest.get(..count)) {
-            to.copy_from_slice(from);
-        }
-        self.read += count;
-        Ok(count)
+        Read::read(&mut self.chunk, buf)
     }
 }

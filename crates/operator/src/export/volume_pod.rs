@@ -8,7 +8,6 @@ use cluster_client::pods::servers;
 use cluster_client::pods::servers::ServerPod;
 use kube::Client;
 
-/// A pod that mounts a node's backup volume.
 pub(super) struct VolumePod {
     client: Client,
     pod: ServerPod,
@@ -32,12 +31,13 @@ impl VolumePod {
             .await
             .map_err(ExportError::ApiServerTimeout)?
             .map_err(failed)?;
+        let volume_pod = |pod, is_own| VolumePod {
+            client: client.clone(),
+            pod,
+            is_own,
+        };
         if let Some(pod) = found {
-            return Ok(VolumePod {
-                client: client.clone(),
-                pod,
-                is_own: false,
-            });
+            return Ok(volume_pod(pod, false));
         }
         let Some(pvc) = volume_reader::find_claim(client, namespace, node)
             .await
@@ -58,11 +58,7 @@ impl VolumePod {
         let pod = volume_reader::create(client, namespace, &pvc, node)
             .await
             .map_err(ExportError::VolumePod)?;
-        Ok(VolumePod {
-            client: client.clone(),
-            pod,
-            is_own: true,
-        })
+        Ok(volume_pod(pod, true))
     }
 
     pub(super) fn pod(&self) -> &ServerPod {

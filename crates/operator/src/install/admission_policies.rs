@@ -10,6 +10,7 @@ use cluster_client::names::{
 use platform::NodeLayout;
 use serde_json::{Value, json};
 
+const WRITES: &[&str] = &["CREATE", "UPDATE"];
 const API_VERSION: &str = "admissionregistration.k8s.io/v1";
 
 /// Returns all policies and their bindings. `earlier` is the namespace in which an earlier
@@ -39,6 +40,15 @@ fn is_service_account(home: &str, account: &str) -> String {
     format!("request.userInfo.username == 'system:serviceaccount:{home}:{account}'")
 }
 
+fn resource_rule(groups: &[&str], operations: &[&str], resources: &[&str]) -> Value {
+    json!({
+        "apiGroups": groups,
+        "apiVersions": ["*"],
+        "operations": operations,
+        "resources": resources,
+    })
+}
+
 fn validation(expression: &str, message: &str) -> Value {
     json!({"expression": expression, "message": message})
 }
@@ -63,16 +73,16 @@ fn policy(name: &str, spec: Value) -> [Value; 2] {
 /// Restricts a backup server to the `NodeBackup` of the node that its token is bound to.
 fn own_node_only(home: &str) -> [Value; 2] {
     let expression = token_is_bound_to("object.metadata.name");
+    let resources = resource_rule(
+        &["lifeboat.etcd.io"],
+        WRITES,
+        &["nodebackups", "nodebackups/status"],
+    );
     policy(
         "etcd-lifeboat-own-node-only",
         json!({
             "failurePolicy": "Fail",
-            "matchConstraints": {"resourceRules": [{
-                "apiGroups": ["lifeboat.etcd.io"],
-                "apiVersions": ["*"],
-                "operations": ["CREATE", "UPDATE"],
-                "resources": ["nodebackups", "nodebackups/status"],
-            }]},
+            "matchConstraints": {"resourceRules": [resources]},
             "matchConditions": [{
                 "name": "backup-servers",
                 "expression": format!("{} || {}", is_service_account(home, AGENT_ACCOUNT), is_service_account(home, SIDECAR_ACCOUNT)),
@@ -89,16 +99,12 @@ fn own_node_only(home: &str) -> [Value; 2] {
 /// machine.
 fn own_token_only(home: &str) -> [Value; 2] {
     let node = token_is_bound_to("object.spec.boundObjectRef.name");
+    let resources = resource_rule(&[""], &["CREATE"], &["serviceaccounts/token"]);
     policy(
         "etcd-lifeboat-own-token-only",
         json!({
             "failurePolicy": "Fail",
-            "matchConstraints": {"resourceRules": [{
-                "apiGroups": [""],
-                "apiVersions": ["*"],
-                "operations": ["CREATE"],
-                "resources": ["serviceaccounts/token"],
-            }]},
+            "matchConstraints": {"resourceRules": [resources]},
             "matchConditions": [{"name": "sidecars", "expression": is_service_account(home, SIDECAR_ACCOUNT)}],
             "validations": [validation(
                 &format!(
@@ -131,16 +137,12 @@ fn reserved_backup_annotation(home: &str, earlier: Option<&str>) -> [Value; 2] {
     let requesters: Vec<_> = requesters
         .map(|home| is_service_account(home, REQUEST_ACCOUNT))
         .collect();
+    let resources = resource_rule(&REQUEST_GROUPS, WRITES, &["etcdbackups"]);
     policy(
         "etcd-lifeboat-asked-by-a-backup",
         json!({
             "failurePolicy": "Fail",
-            "matchConstraints": {"resourceRules": [{
-                "apiGroups": REQUEST_GROUPS,
-                "apiVersions": ["*"],
-                "operations": ["CREATE", "UPDATE"],
-                "resources": ["etcdbackups"],
-            }]},
+            "matchConstraints": {"resourceRules": [resources]},
             "matchConditions": [{
                 "name": "everybody-else",
                 "expression": format!("!({})", requesters.join(" || ")),
@@ -161,16 +163,16 @@ fn reserved_backup_annotation(home: &str, earlier: Option<&str>) -> [Value; 2] {
 /// Forbids conversion webhooks. The operator updates the `OffsiteTarget` CRD, where a webhook could
 /// rewrite the destination and recipients of off-site backups.
 fn no_conversion(home: &str) -> [Value; 2] {
+    let resources = resource_rule(
+        &["apiextensions.k8s.io"],
+        WRITES,
+        &["customresourcedefinitions"],
+    );
     policy(
         "etcd-lifeboat-no-conversion",
         json!({
             "failurePolicy": "Fail",
-            "matchConstraints": {"resourceRules": [{
-                "apiGroups": ["apiextensions.k8s.io"],
-                "apiVersions": ["*"],
-                "operations": ["CREATE", "UPDATE"],
-                "resources": ["customresourcedefinitions"],
-            }]},
+            "matchConstraints": {"resourceRules": [resources]},
             "matchConditions": [{"name": "the-operator", "expression": is_service_account(home, OPERATOR_ACCOUNT)}],
             "validations": [validation(
                 "!has(object.spec.conversion) || object.spec.conversion.strategy == 'None'",
@@ -187,18 +189,8 @@ fn own_pods_only(home: &str, pods: &PodPolicy<'_>) -> [Value; 2] {
         json!({
             "failurePolicy": "Fail",
             "matchConstraints": {"resourceRules": [
-                {
-                    "apiGroups": ["apps"],
-                    "apiVersions": ["*"],
-                    "operations": ["CREATE", "UPDATE"],
-                    "resources": ["daemonsets", "statefulsets"],
-                },
-                {
-                    "apiGroups": ["batch"],
-                    "apiVersions": ["*"],
-                    "operations": ["CREATE", "UPDATE"],
-                    "resources": ["cronjobs", "jobs"],
-                },
+                resource_rule(&["apps"], WRITES, &["daemonsets", "statefulsets"]),
+                resource_rule(&["batch"], WRITES, &["cronjobs", "jobs"]),
             ]},
             "matchConditions": [{"name": "the-operator", "expression": is_service_account(home, OPERATOR_ACCOUNT)}],
             "variables": pod_policy::variables(),

@@ -7,9 +7,7 @@ use cluster_api::api_group::ApiGroup;
 use cluster_api::resources::{self, Backup};
 use cluster_client::api_group::{IN_USE_ANNOTATION, read_group};
 use cluster_client::cluster_info::ClusterInfo;
-use cluster_client::names::{
-    FIELD_MANAGER, MANAGED_BY, MANAGED_BY_VALUE, is_managed_by_us as is_ours,
-};
+use cluster_client::names::{FIELD_MANAGER, MANAGED_BY, MANAGED_BY_VALUE, is_managed_by_us};
 use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::api::{Api, ObjectMeta, Patch, PatchParams, PostParams};
@@ -27,7 +25,10 @@ pub(crate) async fn create_namespace(client: &Client, name: &str) -> Result<(), 
         },
         ..Namespace::default()
     };
-    ignore_already_exists(namespaces.create(&PostParams::default(), &namespace).await)
+    match namespaces.create(&PostParams::default(), &namespace).await {
+        Err(kube::Error::Api(status)) if status.code == 409 => Ok(()),
+        created => created.map(drop),
+    }
 }
 
 /// Creates missing CRDs and updates those that this operator created, but no others. On OpenShift,
@@ -56,7 +57,7 @@ pub(crate) async fn apply_crds(client: &Client, cluster: &ClusterInfo) -> Result
             }
         }
         let name = definition.name_any();
-        if own || is_managed_by_us(&all, &name).await? {
+        if own || is_ours(&all, &name).await? {
             let params = PatchParams::apply(FIELD_MANAGER).force();
             all.patch(&name, &params, &Patch::Apply(&definition))
                 .await?;
@@ -77,18 +78,7 @@ pub(crate) async fn mark_own_group(client: &Client) -> Result<(), kube::Error> {
     Ok(())
 }
 
-async fn is_managed_by_us(
-    all: &Api<CustomResourceDefinition>,
-    name: &str,
-) -> Result<bool, kube::Error> {
+async fn is_ours(all: &Api<CustomResourceDefinition>, name: &str) -> Result<bool, kube::Error> {
     let found = all.get_opt(name).await?;
-    Ok(found.is_some_and(|found| is_ours(found.labels())))
-}
-
-fn ignore_already_exists<T>(created: Result<T, kube::Error>) -> Result<(), kube::Error> {
-    match created {
-        Ok(_) => Ok(()),
-        Err(kube::Error::Api(status)) if status.code == 409 => Ok(()),
-        Err(error) => Err(error),
-    }
+    Ok(found.is_some_and(|found| is_managed_by_us(found.labels())))
 }

@@ -6,8 +6,8 @@ use crate::install::monitoring::{
     DEFAULT_DOCS_URL, SECURE_PORT_NAME, monitoring, openshift_discovery,
 };
 use crate::install::rbac::{
-    account_role_and_binding, agent_rules, named_rule, operator_rules, operator_rules_in_namespace,
-    request_rules, rule,
+    agent_rules, named_rule, operator_rules, operator_rules_in_namespace, request_rules,
+    role_and_binding, rule,
 };
 use crate::install::security_context::constraints;
 use crate::objects::pod::control_plane_affinity;
@@ -54,7 +54,6 @@ impl InstallTarget {
     }
 }
 
-/// Options for generating the manifests.
 #[derive(Debug, Clone)]
 pub struct InstallOptions {
     /// The image of the operator and of the pods that it creates.
@@ -96,53 +95,31 @@ pub fn all(install: &InstallOptions) -> Vec<Value> {
     for account in accounts.into_iter().chain(sidecar) {
         all.push(service_account(account, install));
     }
-    for (account, rules) in [
-        (OPERATOR_ACCOUNT, operator_rules(target.is_openshift())),
-        (AGENT_ACCOUNT, agent_rules()),
-        (REQUEST_ACCOUNT, request_rules()),
-    ] {
-        all.extend(account_role_and_binding(home, None, account, &rules));
-    }
+    let mut grant = |namespace: Option<&str>, account: &str, rules: Value| {
+        let objects = role_and_binding(home, namespace, account, &[account], &rules);
+        all.extend(objects);
+    };
+    grant(
+        None,
+        OPERATOR_ACCOUNT,
+        operator_rules(target.is_openshift()),
+    );
+    grant(None, AGENT_ACCOUNT, agent_rules());
+    grant(None, REQUEST_ACCOUNT, request_rules());
     if let Some(account) = sidecar {
-        all.extend(account_role_and_binding(
-            home,
-            None,
-            account,
-            &agent_rules(),
-        ));
+        grant(None, account, agent_rules());
         let renew = named_rule("", "serviceaccounts/token", &[account], &["create"]);
-        all.extend(account_role_and_binding(
-            home,
-            Some(home),
-            account,
-            &json!([renew]),
-        ));
+        grant(Some(home), account, json!([renew]));
     }
     if !target.is_openshift() {
         let read = named_rule("", "configmaps", &[KUBEADM_CONFIG], &["get"]);
-        let namespace = Some(KUBEADM_NAMESPACE);
-        all.extend(account_role_and_binding(
-            home,
-            namespace,
-            OPERATOR_ACCOUNT,
-            &json!([read]),
-        ));
+        grant(Some(KUBEADM_NAMESPACE), OPERATOR_ACCOUNT, json!([read]));
     }
-    all.extend(account_role_and_binding(
-        home,
-        Some(home),
-        OPERATOR_ACCOUNT,
-        &operator_rules_in_namespace(),
-    ));
+    grant(Some(home), OPERATOR_ACCOUNT, operator_rules_in_namespace());
     // Events for cluster-scoped objects are stored in the `default` namespace.
     for account in [OPERATOR_ACCOUNT, AGENT_ACCOUNT].into_iter().chain(sidecar) {
         let rules = json!([rule("events.k8s.io", &["events"], &["create", "patch"])]);
-        all.extend(account_role_and_binding(
-            home,
-            Some("default"),
-            account,
-            &rules,
-        ));
+        grant(Some("default"), account, rules);
     }
     if target != InstallTarget::Kubernetes {
         all.extend(constraints(home));
@@ -261,11 +238,11 @@ fn deployment(install: &InstallOptions) -> Vec<Value> {
     let home = &install.namespace;
     let labels = json!({"app": APP});
     let port = json!({"name": "metrics", "containerPort": METRICS_PORT});
-    let spread = json!([{
+    let spread = json!({
         "labelSelector": {"matchLabels": labels},
         "topologyKey": "kubernetes.io/hostname",
-    }]);
-    let preferred = json!([{"weight": 100, "podAffinityTerm": spread.pointer("/0")}]);
+    });
+    let preferred = json!([{"weight": 100, "podAffinityTerm": spread}]);
     let mut args = vec![
         "operator".to_string(),
         format!("--image={}", install.image),

@@ -73,12 +73,8 @@ pub(crate) fn monitoring(home: &str, openshift: bool, port: u16, docs: &str) -> 
     all.extend([
         service_monitor(home, openshift),
         pod_monitor(home, openshift),
-        prometheus_rule(home, APP, &with_runbook_urls(operator_alerts(), docs)),
-        prometheus_rule(
-            home,
-            SERVER_MONITOR_NAME,
-            &with_runbook_urls(server_alerts(), docs),
-        ),
+        prometheus_rule(home, APP, operator_alerts(), docs),
+        prometheus_rule(home, SERVER_MONITOR_NAME, server_alerts(), docs),
         dashboard(home),
     ]);
     all
@@ -145,15 +141,8 @@ fn metrics_reader_objects(home: &str) -> Vec<Value> {
         "type": "kubernetes.io/service-account-token",
     });
     let read = json!([{"nonResourceURLs": [METRICS_PATH], "verbs": [METRICS_VERB]}]);
-    let mut all = vec![account, token];
-    all.extend(role_and_binding(
-        home,
-        None,
-        METRICS_READER,
-        &[METRICS_READER],
-        &read,
-    ));
-    all
+    let access = role_and_binding(home, None, METRICS_READER, &[METRICS_READER], &read);
+    [account, token].into_iter().chain(access).collect()
 }
 
 /// Builds the ConfigMap into which OpenShift injects its service CA (openshift-docs:
@@ -172,13 +161,14 @@ fn service_ca(home: &str) -> Value {
 
 /// Returns the endpoint settings that both monitors share.
 fn endpoint(home: &str, openshift: bool) -> serde_json::Map<String, Value> {
-    let tls = match openshift {
-        true => json!({
+    let tls = if openshift {
+        json!({
             "serverName": format!("{APP}.{home}.svc"),
             "ca": {"configMap": {"name": SERVICE_CA, "key": "service-ca.crt"}},
-        }),
+        })
+    } else {
         // Elsewhere, certificates are self-signed unless the administrator provides one.
-        false => json!({"insecureSkipVerify": true}),
+        json!({"insecureSkipVerify": true})
     };
     let endpoint = json!({
         "interval": "30s",
@@ -229,12 +219,12 @@ fn pod_monitor(home: &str, openshift: bool) -> Value {
     })
 }
 
-fn prometheus_rule(home: &str, name: &str, groups: &Value) -> Value {
+fn prometheus_rule(home: &str, name: &str, groups: Value, docs: &str) -> Value {
     json!({
         "apiVersion": "monitoring.coreos.com/v1",
         "kind": "PrometheusRule",
         "metadata": {"name": name, "namespace": home},
-        "spec": groups,
+        "spec": with_runbook_urls(groups, docs),
     })
 }
 
@@ -274,13 +264,8 @@ pub(crate) fn openshift_discovery(home: &str) -> [Value; 2] {
         rule("", &["services", "endpoints", "pods"], &read),
         rule("discovery.k8s.io", &["endpointslices"], &read),
     ]);
-    let [role, mut binding] = role_and_binding(
-        home,
-        Some(home),
-        "prometheus-k8s",
-        &["prometheus-k8s"],
-        &found,
-    );
+    let name = "prometheus-k8s";
+    let [role, mut binding] = role_and_binding(home, Some(home), name, &[name], &found);
     if let Some(namespace) = binding.pointer_mut("/subjects/0/namespace") {
         *namespace = "openshift-monitoring".into();
     }

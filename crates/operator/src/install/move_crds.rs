@@ -124,10 +124,8 @@ impl CrdClient {
             }
         };
         for name in crd_names(ApiGroup::OpenShift).iter().rev() {
-            if !matches!(
-                self.ownership(name).await?,
-                None | Some(CrdOwnership::Foreign)
-            ) {
+            let ownership = self.ownership(name).await?;
+            if ownership.is_some_and(|ownership| ownership != CrdOwnership::Foreign) {
                 let patch = json!({"metadata": {"labels": {MANAGED_BY: value}}});
                 ignore_not_found(self.patch(name, patch).await)?;
             }

@@ -37,6 +37,7 @@ use kube::{Client, Resource, ResourceExt};
 use platform::Platform;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, HashMap};
+use std::iter::zip;
 use std::time::Duration;
 use text::escape::counted;
 use text::shell::ShellCommand;
@@ -98,10 +99,8 @@ impl GroupMigration {
             ApiGroup::OpenShift => plan.plan_revert(is_openshift).await?,
         }
         // An operator that records no group in its Lease is too old to support both.
-        if lease::read_active_group(&plan.client, &plan.namespace)
-            .await?
-            .is_none()
-        {
+        let active = lease::read_active_group(&plan.client, &plan.namespace).await?;
+        if active.is_none() {
             return Err(MigrationError(
                 "the operator is not running or is too old to support the migration. Run \
                  `kubectl lifeboat status` to check, and try again once an up-to-date operator \
@@ -125,9 +124,7 @@ impl GroupMigration {
         in_use: ApiGroup,
         is_openshift: bool,
     ) -> Result<(), MigrationError> {
-        let pairs = resources(ApiGroup::OpenShift)
-            .into_iter()
-            .zip(resources(self.to));
+        let pairs = zip(resources(ApiGroup::OpenShift), resources(self.to));
         for (name, pair) in crd_names(ApiGroup::OpenShift).into_iter().zip(pairs) {
             let Some(ownership) = self.crds.ownership(&name).await? else {
                 continue;
@@ -187,10 +184,8 @@ impl GroupMigration {
             );
         }
         for name in crd_names(self.to) {
-            if !matches!(
-                self.crds.ownership(&name).await?,
-                None | Some(CrdOwnership::Ours)
-            ) {
+            let ownership = self.crds.ownership(&name).await?;
+            if ownership.is_some_and(|ownership| ownership != CrdOwnership::Ours) {
                 return refused(format!("the CRD {name} is managed by another component"));
             }
         }
@@ -201,10 +196,7 @@ impl GroupMigration {
                     .into(),
             );
         }
-        let pairs = resources(ApiGroup::Lifeboat)
-            .into_iter()
-            .zip(resources(self.to));
-        self.resources = pairs.collect();
+        self.resources = zip(resources(ApiGroup::Lifeboat), resources(self.to)).collect();
         Ok(())
     }
 
@@ -232,9 +224,8 @@ impl GroupMigration {
     }
 
     async fn make_originals_read_only(&self) -> Result<(), MigrationError> {
-        let all = crd_names(ApiGroup::OpenShift)
-            .into_iter()
-            .zip(resources(ApiGroup::OpenShift));
+        let legacy = ApiGroup::OpenShift;
+        let all = zip(crd_names(legacy), resources(legacy));
         for (name, resource) in all.filter(|(name, _)| self.deleted_crds.contains(name)) {
             self.crds.make_read_only(&name).await?;
             self.wait_for_writes(&resource, false).await?;
@@ -585,12 +576,8 @@ fn migrated_owners(
     copies: &HashMap<&String, &OwnerReference>,
     complete: bool,
 ) -> Vec<OwnerReference> {
-    let is_over = |owner: &&OwnerReference| complete && copies.contains_key(&owner.uid);
-    let mut after: Vec<_> = before
-        .iter()
-        .filter(|owner| !is_over(owner))
-        .cloned()
-        .collect();
+    let mut after = before.to_vec();
+    after.retain(|owner| !(complete && copies.contains_key(&owner.uid)));
     for owner in before {
         let Some(copy) = copies.get(&owner.uid) else {
             continue;

@@ -7,6 +7,11 @@ use cluster_client::names::{
 };
 use serde_json::{Value, json};
 
+const CRD_GROUP: &str = "apiextensions.k8s.io";
+const CRD_RESOURCE: &str = "customresourcedefinitions";
+const OPENSHIFT_GROUP: &str = "config.openshift.io";
+const READ: &[&str] = &["get", "list", "watch"];
+
 pub(crate) fn rule(group: &str, resources: &[&str], verbs: &[&str]) -> Value {
     rule_for_groups(&[group], resources, verbs)
 }
@@ -41,8 +46,11 @@ pub(crate) fn operator_rules(openshift: bool) -> Value {
     rules
 }
 
+fn crd_rule(names: &[&str], verbs: &[&str]) -> Value {
+    named_rule(CRD_GROUP, CRD_RESOURCE, names, verbs)
+}
+
 fn common_operator_rules(openshift: bool) -> Value {
-    let watch = ["list", "watch"];
     // The CRDs that the operator reads and updates. On OpenShift, the last two belong to OpenShift.
     let (own, read) = (
         [
@@ -59,23 +67,9 @@ fn common_operator_rules(openshift: bool) -> Value {
     let updated = if openshift { &read[..2] } else { &read };
     let updated = [&own, updated].concat();
     json!([
-        rule(
-            "apiextensions.k8s.io",
-            &["customresourcedefinitions"],
-            &["create"]
-        ),
-        named_rule(
-            "apiextensions.k8s.io",
-            "customresourcedefinitions",
-            &read,
-            &["get", "list", "watch"]
-        ),
-        named_rule(
-            "apiextensions.k8s.io",
-            "customresourcedefinitions",
-            &updated,
-            &["patch"]
-        ),
+        rule(CRD_GROUP, &[CRD_RESOURCE], &["create"]),
+        crd_rule(&read, READ),
+        crd_rule(&updated, &["patch"]),
         rule_for_groups(
             &BACKUP_GROUPS,
             &["backups"],
@@ -96,27 +90,13 @@ fn common_operator_rules(openshift: bool) -> Value {
             &["nodebackups"],
             &["list", "watch", "delete"]
         ),
-        rule("", &["nodes"], &["get", watch[0], watch[1]]),
+        rule("", &["nodes"], READ),
         rule("storage.k8s.io", &["storageclasses"], &["get", "list"]),
         rule("storage.k8s.io", &["csidrivers"], &["get"]),
         rule("", &["namespaces"], &["create"]),
-        named_rule(
-            "config.openshift.io",
-            "clusterversions",
-            &["version"],
-            &["get"]
-        ),
-        named_rule(
-            "config.openshift.io",
-            "infrastructures",
-            &["cluster"],
-            &["get"]
-        ),
-        rule(
-            "config.openshift.io",
-            &["featuregates"],
-            &["get", "list", "watch"]
-        ),
+        named_rule(OPENSHIFT_GROUP, "clusterversions", &["version"], &["get"]),
+        named_rule(OPENSHIFT_GROUP, "infrastructures", &["cluster"], &["get"]),
+        rule(OPENSHIFT_GROUP, &["featuregates"], READ),
     ])
 }
 
@@ -153,19 +133,14 @@ pub(crate) fn operator_rules_in_namespace() -> Value {
             &["get", "list", "watch", "create", "delete"]
         ),
         rule("", &["pods"], &["list", "watch"]),
-        rule("", &["persistentvolumeclaims"], &["get", "list", "watch"]),
+        rule("", &["persistentvolumeclaims"], READ),
     ])
 }
 
 /// Returns the permission needed to detect the active API group.
 fn group_detection_rule() -> Value {
     let names = ["backups.lifeboat.etcd.io", "backups.config.openshift.io"];
-    named_rule(
-        "apiextensions.k8s.io",
-        "customresourcedefinitions",
-        &names,
-        &["get"],
-    )
+    crd_rule(&names, &["get"])
 }
 
 /// Returns a backup server's permissions. An admission policy limits it to its own `NodeBackup`.
@@ -199,16 +174,6 @@ pub(crate) fn request_rules() -> Value {
         ),
         group_detection_rule(),
     ])
-}
-
-/// Builds a role and a binding, both named after the account.
-pub(crate) fn account_role_and_binding(
-    home: &str,
-    namespace: Option<&str>,
-    account: &str,
-    rules: &Value,
-) -> [Value; 2] {
-    role_and_binding(home, namespace, account, &[account], rules)
 }
 
 /// Builds a role and binds it to `accounts`. Both are cluster-scoped if `namespace` is `None`.

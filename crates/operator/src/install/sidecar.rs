@@ -4,18 +4,16 @@
 //! image is never pulled.
 
 use crate::objects::pod::{
-    field_ref_env_var, quantities, restricted_security_context, runtime_seccomp,
+    backup_resources, field_ref_env_var, host_mount, host_path_volume, restricted_security_context,
+    runtime_seccomp, volume_mount,
 };
 use cluster_api::resources::DEFAULT_BACKUP;
 use cluster_client::names::{HOST_BACKUP_DIR, SERVER_CONTAINER};
-use k8s_openapi::api::core::v1::{
-    Container, HostPathVolumeSource, ResourceRequirements, SELinuxOptions, Volume, VolumeMount,
-};
+use k8s_openapi::api::core::v1::{Container, SELinuxOptions, Volume};
 use platform::NodeLayout;
 use serde_json::{Value, json};
 
 const ETCD_CONTAINER: &str = "etcd";
-const MEMORY_LIMIT: &str = "128Mi";
 
 /// The directory for off-site credentials. It is not a separate volume, because etcd could not
 /// start if it were missing.
@@ -28,54 +26,18 @@ pub struct UnsupportedManifest(String);
 
 const VOLUME_NAME_PREFIX: &str = "etcd-lifeboat-";
 
-struct HostDirectory {
-    volume: String,
-    path: &'static str,
-    kind: &'static str,
-    is_writable: bool,
-    has_mounts: bool,
-}
-
-/// Returns the backup directory and the host paths of the static pod layout.
-fn directories() -> Vec<HostDirectory> {
-    let backups = HostDirectory {
-        volume: format!("{VOLUME_NAME_PREFIX}backups"),
-        path: HOST_BACKUP_DIR,
-        kind: NodeLayout::StaticPod.backup_volume_type(),
-        is_writable: true,
-        has_mounts: false,
-    };
-    let mounts = NodeLayout::StaticPod.mounts().iter();
-    let seen = mounts.map(|mount| HostDirectory {
-        volume: format!(
-            "{VOLUME_NAME_PREFIX}{}",
-            mount.path.rsplit('/').next().unwrap_or_default()
-        ),
-        path: mount.path,
-        kind: mount.kind,
-        is_writable: false,
-        has_mounts: mount.has_mounts,
-    });
-    std::iter::once(backups).chain(seen).collect()
-}
-
 fn container_and_volumes(image: &str) -> (Container, Vec<Volume>) {
-    let directories = directories();
-    let volumes = directories.iter().map(|directory| Volume {
-        name: directory.volume.clone(),
-        host_path: Some(HostPathVolumeSource {
-            path: directory.path.into(),
-            type_: Some(directory.kind.into()),
-        }),
-        ..Volume::default()
-    });
-    let mounts = directories.iter().map(|directory| VolumeMount {
-        name: directory.volume.clone(),
-        mount_path: directory.path.into(),
-        read_only: (!directory.is_writable).then_some(true),
-        mount_propagation: directory.has_mounts.then(|| "HostToContainer".into()),
-        ..VolumeMount::default()
-    });
+    let layout = NodeLayout::StaticPod;
+    let name = format!("{VOLUME_NAME_PREFIX}backups");
+    let kind = layout.backup_volume_type();
+    let mut volumes = vec![host_path_volume(&name, HOST_BACKUP_DIR, kind)];
+    let mut mounts = vec![volume_mount(&name, HOST_BACKUP_DIR, false)];
+    for mount in layout.mounts() {
+        let directory = mount.path.rsplit('/').next().unwrap_or_default();
+        let name = format!("{VOLUME_NAME_PREFIX}{directory}");
+        volumes.push(host_path_volume(&name, mount.path, mount.kind));
+        mounts.push(host_mount(&name, mount));
+    }
     let mut security = restricted_security_context(&[]);
     security.run_as_user = Some(0);
     security.seccomp_profile = Some(runtime_seccomp());
@@ -95,17 +57,13 @@ fn container_and_volumes(image: &str) -> (Container, Vec<Volume>) {
             format!("--offsite-credentials={OFFSITE_CREDENTIALS_DIR}"),
         ]),
         env: Some(vec![field_ref_env_var("NODE_NAME", "spec.nodeName")]),
-        resources: Some(ResourceRequirements {
-            requests: Some(quantities(&[("cpu", "10m"), ("memory", "32Mi")])),
-            limits: Some(quantities(&[("memory", MEMORY_LIMIT)])),
-            ..ResourceRequirements::default()
-        }),
+        resources: Some(backup_resources()),
         security_context: Some(security),
         termination_message_policy: Some("FallbackToLogsOnError".into()),
-        volume_mounts: Some(mounts.collect()),
+        volume_mounts: Some(mounts),
         ..Container::default()
     };
-    (container, volumes.collect())
+    (container, volumes)
 }
 
 /// Returns a JSON patch for `kubeadm --patches` that adds the sidecar.

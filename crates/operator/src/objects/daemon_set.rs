@@ -3,7 +3,7 @@
 //! Its pods have no probes, because nothing in Kubernetes depends on their readiness.
 
 use super::offsite;
-use super::pod::{BackupTarget, backup_pod, layout_affinity};
+use super::pod::{BackupTarget, backup_pod, layout_affinity, pod_template};
 use super::retention_flags::retention_flags;
 use super::secure_metrics::{self, SERVER_PORT, add_to};
 use crate::options::OperatorOptions;
@@ -18,7 +18,6 @@ use cluster_client::node_layout::{HostAccess, NODE_LAYOUT_LABEL};
 use k8s_openapi::api::apps::v1::{
     DaemonSet, DaemonSetSpec, DaemonSetUpdateStrategy, RollingUpdateDaemonSet,
 };
-use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta, OwnerReference};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use platform::NodeLayout;
@@ -98,13 +97,7 @@ pub(crate) fn daemon_set(
                     ..RollingUpdateDaemonSet::default()
                 }),
             }),
-            template: PodTemplateSpec {
-                metadata: Some(ObjectMeta {
-                    labels: Some(labels),
-                    ..ObjectMeta::default()
-                }),
-                spec: Some(pod),
-            },
+            template: pod_template(labels, pod),
             ..DaemonSetSpec::default()
         }),
         ..DaemonSet::default()

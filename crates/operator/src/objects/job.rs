@@ -3,7 +3,7 @@
 //! Retention runs in the same container as the backup. With two containers, a failure of one would
 //! make the other appear to have failed too.
 
-use super::pod::{BackupTarget, backup_pod, live_node_tolerations, node_affinity};
+use super::pod::{BackupTarget, backup_pod, live_node_tolerations, node_affinity, pod_template};
 use super::retention_flags::retention_flags;
 use crate::options::OperatorOptions;
 use cluster_api::api_group::ApiGroup;
@@ -15,7 +15,7 @@ use cluster_client::names::{
 use cluster_client::node_layout::HostAccess;
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::batch::v1::{Job, JobSpec};
-use k8s_openapi::api::core::v1::{PodSpec, PodTemplateSpec};
+use k8s_openapi::api::core::v1::PodSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::{Resource, ResourceExt};
 use policy::retention::rules::RetentionLimit;
@@ -136,13 +136,7 @@ fn job_without_retries(
         spec: Some(JobSpec {
             backoff_limit: Some(0),
             active_deadline_seconds: Some(JOB_TIMEOUT_S + JOB_MARGIN_S),
-            template: PodTemplateSpec {
-                metadata: Some(ObjectMeta {
-                    labels: Some(labels),
-                    ..ObjectMeta::default()
-                }),
-                spec: Some(pod),
-            },
+            template: pod_template(labels, pod),
             ..JobSpec::default()
         }),
         ..Job::default()

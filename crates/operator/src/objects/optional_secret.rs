@@ -1,5 +1,6 @@
 //! Mounts an administrator-provided Secret that may not exist.
 
+use super::pod::volume_mount;
 use k8s_openapi::api::core::v1::{
     PodSpec, ProjectedVolumeSource, SecretProjection, Volume, VolumeMount, VolumeProjection,
 };
@@ -32,12 +33,7 @@ impl OptionalSecret {
     }
 
     pub(crate) fn volume_mount(&self) -> VolumeMount {
-        VolumeMount {
-            name: self.volume.into(),
-            mount_path: self.mount.into(),
-            read_only: Some(true),
-            ..VolumeMount::default()
-        }
+        volume_mount(self.volume, self.mount, true)
     }
 
     /// Mounts the Secret in all containers of a pod.

@@ -7,11 +7,13 @@ use cluster_client::node_layout::{HostAccess, NODE_LAYOUT_LABEL};
 use k8s_openapi::api::core::v1::{
     Affinity, Capabilities, Container, EnvVar, EnvVarSource, HostPathVolumeSource, NodeAffinity,
     NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, ObjectFieldSelector,
-    PersistentVolumeClaimVolumeSource, PodSecurityContext, PodSpec, ResourceRequirements,
-    SELinuxOptions, SeccompProfile, SecurityContext, Toleration, Volume, VolumeMount,
+    PersistentVolumeClaimVolumeSource, PodSecurityContext, PodSpec, PodTemplateSpec,
+    ResourceRequirements, SELinuxOptions, SeccompProfile, SecurityContext, Toleration, Volume,
+    VolumeMount,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use platform::NodeLayout;
+use kube::api::ObjectMeta;
+use platform::{HostMount, NodeLayout};
 use std::collections::BTreeMap;
 
 /// Where a Job's pod mounts its PersistentVolumeClaim.
@@ -40,37 +42,66 @@ impl BackupTarget<'_> {
 
     /// Builds the backup volume. `kind` is the `hostPath` type.
     fn volume(self, kind: &str) -> Volume {
-        let mut volume = Volume {
-            name: "backups".into(),
-            ..Volume::default()
-        };
         match self {
-            BackupTarget::Node => {
-                volume.host_path = Some(host_path(HOST_BACKUP_DIR, kind));
-            }
-            BackupTarget::Pvc(name) => {
-                volume.persistent_volume_claim = Some(PersistentVolumeClaimVolumeSource {
-                    claim_name: name.into(),
-                    ..PersistentVolumeClaimVolumeSource::default()
-                });
-            }
+            BackupTarget::Node => host_path_volume("backups", HOST_BACKUP_DIR, kind),
+            BackupTarget::Pvc(claim) => pvc_volume("backups", claim),
         }
-        volume
     }
 }
 
 pub(crate) fn host_path_volume(name: &str, path: &str, type_: &str) -> Volume {
     Volume {
         name: name.into(),
-        host_path: Some(host_path(path, type_)),
+        host_path: Some(HostPathVolumeSource {
+            path: path.into(),
+            type_: Some(type_.into()),
+        }),
         ..Volume::default()
     }
 }
 
-fn host_path(path: &str, type_: &str) -> HostPathVolumeSource {
-    HostPathVolumeSource {
-        path: path.into(),
-        type_: Some(type_.into()),
+pub(crate) fn pvc_volume(name: &str, claim: &str) -> Volume {
+    Volume {
+        name: name.into(),
+        persistent_volume_claim: Some(PersistentVolumeClaimVolumeSource {
+            claim_name: claim.into(),
+            read_only: None,
+        }),
+        ..Volume::default()
+    }
+}
+
+pub(crate) fn volume_mount(name: &str, path: &str, read_only: bool) -> VolumeMount {
+    VolumeMount {
+        name: name.into(),
+        mount_path: path.into(),
+        read_only: read_only.then_some(true),
+        ..VolumeMount::default()
+    }
+}
+
+pub(crate) fn host_mount(name: &str, mount: &HostMount) -> VolumeMount {
+    VolumeMount {
+        mount_propagation: mount.has_mounts.then(|| "HostToContainer".into()),
+        ..volume_mount(name, mount.path, true)
+    }
+}
+
+pub(crate) fn backup_resources() -> ResourceRequirements {
+    ResourceRequirements {
+        requests: Some(quantities(&[("cpu", "10m"), ("memory", "32Mi")])),
+        limits: Some(quantities(&[("memory", MEMORY_LIMIT)])),
+        ..ResourceRequirements::default()
+    }
+}
+
+pub(crate) fn pod_template(labels: BTreeMap<String, String>, pod: PodSpec) -> PodTemplateSpec {
+    PodTemplateSpec {
+        metadata: Some(ObjectMeta {
+            labels: Some(labels),
+            ..ObjectMeta::default()
+        }),
+        spec: Some(pod),
     }
 }
 
@@ -245,58 +276,20 @@ pub(crate) fn backup_pod(
     args: Vec<String>,
     target: BackupTarget<'_>,
 ) -> PodSpec {
-    let volume_name = |path: &str| format!("node{}", path.replace(['/', '.'], "-"));
-    let mut volumes: Vec<_> = access
-        .mounts()
-        .map(|mount| Volume {
-            name: volume_name(mount.path),
-            host_path: Some(host_path(mount.path, mount.kind)),
-            ..Volume::default()
-        })
-        .collect();
-    volumes.extend(
-        options
-            .node_directories
-            .iter()
-            .zip(0..)
-            .map(|(path, number)| {
-                Volume {
-                    name: extra_volume_name(number),
-                    // If a node lacks the directory, it is reported as missing from the
-                    // control-plane archive.
-                    host_path: Some(host_path(path, "")),
-                    ..Volume::default()
-                }
-            }),
-    );
+    let (mut volumes, mut mounts) = (Vec::new(), Vec::new());
+    for mount in access.mounts() {
+        let name = format!("node{}", mount.path.replace(['/', '.'], "-"));
+        volumes.push(host_path_volume(&name, mount.path, mount.kind));
+        mounts.push(host_mount(&name, mount));
+    }
+    for (number, path) in options.node_directories.iter().enumerate() {
+        let name = format!("directory-{number}");
+        // If a node lacks the directory, it is reported as missing from the control-plane archive.
+        volumes.push(host_path_volume(&name, path, ""));
+        mounts.push(volume_mount(&name, path, true));
+    }
     volumes.push(target.volume(access.layout.backup_volume_type()));
-    let mut mounts: Vec<_> = access
-        .mounts()
-        .map(|mount| VolumeMount {
-            name: volume_name(mount.path),
-            mount_path: mount.path.into(),
-            read_only: Some(true),
-            mount_propagation: mount.has_mounts.then(|| "HostToContainer".into()),
-            ..VolumeMount::default()
-        })
-        .collect();
-    mounts.extend(
-        options
-            .node_directories
-            .iter()
-            .zip(0..)
-            .map(|(path, number)| VolumeMount {
-                name: extra_volume_name(number),
-                mount_path: path.clone(),
-                read_only: Some(true),
-                ..VolumeMount::default()
-            }),
-    );
-    mounts.push(VolumeMount {
-        name: "backups".into(),
-        mount_path: target.path().into(),
-        ..VolumeMount::default()
-    });
+    mounts.push(volume_mount("backups", target.path(), false));
     let capabilities: &[&str] = if access.reads_all {
         &[READ_CAPABILITY]
     } else {
@@ -319,11 +312,7 @@ pub(crate) fn backup_pod(
             args: Some(args),
             env: Some(vec![field_ref_env_var("NODE_NAME", "spec.nodeName")]),
             termination_message_policy: Some("FallbackToLogsOnError".into()),
-            resources: Some(ResourceRequirements {
-                requests: Some(quantities(&[("cpu", "10m"), ("memory", "32Mi")])),
-                limits: Some(quantities(&[("memory", MEMORY_LIMIT)])),
-                ..ResourceRequirements::default()
-            }),
+            resources: Some(backup_resources()),
             security_context: Some(restricted_security_context(capabilities)),
             volume_mounts: Some(mounts),
             ..Container::default()
@@ -331,8 +320,4 @@ pub(crate) fn backup_pod(
         volumes: Some(volumes),
         ..PodSpec::default()
     }
-}
-
-fn extra_volume_name(number: usize) -> String {
-    format!("directory-{number}")
 }

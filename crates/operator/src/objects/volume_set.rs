@@ -4,8 +4,8 @@
 //! instead of the removed node's pod.
 
 use super::pod::{
-    host_path_volume, host_reader_security_context, in_service_tolerations, node_affinity,
-    quantities, restricted_security_context,
+    backup_resources, host_path_volume, host_reader_security_context, in_service_tolerations,
+    node_affinity, pod_template, quantities, restricted_security_context, volume_mount,
 };
 use super::retention_flags::retention_flags;
 use crate::options::OperatorOptions;
@@ -18,8 +18,8 @@ use k8s_openapi::api::apps::v1::{
     StatefulSet, StatefulSetPersistentVolumeClaimRetentionPolicy, StatefulSetSpec,
 };
 use k8s_openapi::api::core::v1::{
-    Container, PersistentVolumeClaim, PersistentVolumeClaimSpec, PodSpec, PodTemplateSpec,
-    ResourceRequirements, VolumeMount, VolumeResourceRequirements,
+    Container, PersistentVolumeClaim, PersistentVolumeClaimSpec, PodSpec,
+    VolumeResourceRequirements,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta, OwnerReference};
 use policy::retention::rules::RetentionLimit;
@@ -74,13 +74,7 @@ pub(crate) fn volume_stateful_set(
             },
             persistent_volume_claim_retention_policy: Some(retained),
             volume_claim_templates: Some(vec![claim(volume, &labels, &annotations)]),
-            template: PodTemplateSpec {
-                metadata: Some(ObjectMeta {
-                    labels: Some(labels),
-                    ..ObjectMeta::default()
-                }),
-                spec: Some(pod(options, node, policy)),
-            },
+            template: pod_template(labels, pod(options, node, policy)),
             ..StatefulSetSpec::default()
         }),
         ..StatefulSet::default()
@@ -125,12 +119,6 @@ fn pod(options: &OperatorOptions, node: &str, policy: RetentionLimit) -> PodSpec
     ];
     args.extend(retention_flags(policy));
     args.extend(options.volume_flags.iter().cloned());
-    let mount = |name: &str, path: &str, read_only: bool| VolumeMount {
-        name: name.into(),
-        mount_path: path.into(),
-        read_only: read_only.then_some(true),
-        ..VolumeMount::default()
-    };
     PodSpec {
         host_network: Some(true),
         tolerations: Some(in_service_tolerations()),
@@ -145,15 +133,11 @@ fn pod(options: &OperatorOptions, node: &str, policy: RetentionLimit) -> PodSpec
             image: Some(options.image.clone()),
             args: Some(args),
             termination_message_policy: Some("FallbackToLogsOnError".into()),
-            resources: Some(ResourceRequirements {
-                requests: Some(quantities(&[("cpu", "10m"), ("memory", "32Mi")])),
-                limits: Some(quantities(&[("memory", "128Mi")])),
-                ..ResourceRequirements::default()
-            }),
+            resources: Some(backup_resources()),
             security_context: Some(restricted_security_context(&[])),
             volume_mounts: Some(vec![
-                mount("backups", HOST_BACKUP_DIR, true),
-                mount(BACKUP_VOLUME, VOLUME_MOUNT, false),
+                volume_mount("backups", HOST_BACKUP_DIR, true),
+                volume_mount(BACKUP_VOLUME, VOLUME_MOUNT, false),
             ]),
             ..Container::default()
         }],

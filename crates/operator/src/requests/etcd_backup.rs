@@ -6,13 +6,11 @@ use cluster_api::resources::{BACKUP_ANNOTATION, EtcdBackup, EtcdBackupSpec};
 use cluster_client::api_error_message;
 use cluster_client::api_group::read_group;
 use cluster_client::cluster_info;
-use cluster_client::cluster_info::ClusterInfo;
-use cluster_client::crd_schema::CrdProblems;
 use cluster_client::names::NODE_ANNOTATION;
 pub use cluster_client::request_result::BackupRequestResult;
 use cluster_client::status::outcome::{RequestOutcome, current_outcome};
 use cluster_client::watch::backoff::watch_error_message;
-use cluster_client::watch::stream::watch_objects;
+use cluster_client::watch::watch_objects;
 use futures::StreamExt;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::api::{Api, DeleteParams, PostParams};
@@ -58,22 +56,21 @@ pub async fn run(
     report: &dyn Fn(&str),
 ) -> Result<BackupRequestResult, kube::Error> {
     // A CronJob exists only if this operator owns the CRDs.
-    if options.owner.is_none() {
-        match detect_handler(&client).await {
-            RequestHandler::ThisOperator => {}
-            RequestHandler::Nobody { problem, .. } if !options.pvc_name.is_empty() => {
-                let message = format!(
-                    "cannot back up to a PersistentVolumeClaim: {problem}; omit --pvc-name \
-                     to back up to the nodes' local disks"
-                );
-                return Ok(BackupRequestResult::NotCreated { message });
-            }
-            RequestHandler::Nobody { problem, namespace } => {
-                report(&format!("{problem}; creating backup Jobs directly instead"));
-                let only = options.node.as_deref();
-                return jobs::run(&client, &namespace, only, options.timeout, report).await;
-            }
+    // If the cluster's configuration cannot be read, the CRD is assumed to be compatible.
+    if options.owner.is_none()
+        && let Ok(cluster) = cluster_info::read_cluster_info(&client).await
+        && let Some(problem) = cluster.api_problems.etcd_backup
+    {
+        if !options.pvc_name.is_empty() {
+            let message = format!(
+                "cannot back up to a PersistentVolumeClaim: {problem}; omit --pvc-name \
+                 to back up to the nodes' local disks"
+            );
+            return Ok(BackupRequestResult::NotCreated { message });
         }
+        report(&format!("{problem}; creating backup Jobs directly instead"));
+        let only = options.node.as_deref();
+        return jobs::run(&client, &cluster.namespace, only, options.timeout, report).await;
     }
     let mut group = read_group(&client).await?;
     // A timeout that overflows the clock means no deadline.
@@ -83,23 +80,15 @@ pub async fn run(
     loop {
         number = number.saturating_add(1);
         let requests: Api<EtcdBackup> = Api::all_with(client.clone(), &group);
-        let created = requests
-            .create(
-                &PostParams::default(),
-                &build_request(group, options, number),
-            )
-            .await?;
+        let request = build_request(group, options, number);
+        let created = requests.create(&PostParams::default(), &request).await?;
         let name = created.name_any();
         report(&format!("created EtcdBackup {name}"));
         let left = deadline.map_or(Duration::MAX, |deadline| {
             deadline.saturating_duration_since(Instant::now())
         });
-        let Ok(ended) = tokio::time::timeout(
-            left,
-            wait_across_migration(&client, &mut group, &name, report),
-        )
-        .await
-        else {
+        let waiting = wait_across_migration(&client, &mut group, &name, report);
+        let Ok(ended) = tokio::time::timeout(left, waiting).await else {
             let message = format!("timed out after {}s", options.timeout.as_secs());
             return Ok(BackupRequestResult::Failed { name, message });
         };
@@ -131,26 +120,6 @@ pub async fn run(
                 return Ok(BackupRequestResult::Failed { name, message });
             }
         }
-    }
-}
-
-enum RequestHandler {
-    /// Also assumed if the cluster's configuration cannot be read.
-    ThisOperator,
-    /// The CRD lacks fields that we write.
-    Nobody { problem: String, namespace: String },
-}
-
-async fn detect_handler(client: &Client) -> RequestHandler {
-    match cluster_info::read_cluster_info(client).await {
-        Ok(ClusterInfo {
-            api_problems: CrdProblems {
-                etcd_backup: Some(problem),
-            },
-            namespace,
-            ..
-        }) => RequestHandler::Nobody { problem, namespace },
-        _ => RequestHandler::ThisOperator,
     }
 }
 

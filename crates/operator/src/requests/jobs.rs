@@ -75,24 +75,16 @@ pub(crate) async fn run(
             failed.push(format!("node {node}: {problem}"));
         }
     }
-    let made = nodes.len() - failed.len();
     let total = nodes.len();
-    let message = if failed.is_empty() {
-        format!(
-            "backup completed and verified on {made}/{total} nodes (stored in {HOST_BACKUP_DIR})"
-        )
-    } else {
-        let problems = failed.join("; ");
-        format!(
-            "backup failed on {}/{total} nodes: {problems}",
-            failed.len()
-        )
-    };
-    Ok(if failed.is_empty() {
-        BackupRequestResult::Completed { name, message }
-    } else {
-        BackupRequestResult::Failed { name, message }
-    })
+    if failed.is_empty() {
+        let message = format!(
+            "backup completed and verified on {total}/{total} nodes (stored in {HOST_BACKUP_DIR})"
+        );
+        return Ok(BackupRequestResult::Completed { name, message });
+    }
+    let (count, problems) = (failed.len(), failed.join("; "));
+    let message = format!("backup failed on {count}/{total} nodes: {problems}");
+    Ok(BackupRequestResult::Failed { name, message })
 }
 
 /// Why a Job did not succeed.

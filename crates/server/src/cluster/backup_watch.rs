@@ -37,10 +37,6 @@ const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(600);
 /// The OOM kill priority, from -1000 (last) to 1000 (first). etcd's pod has -997.
 const OOM_SCORE_ADJ: &str = "900";
 
-fn waiting_for_backup_message(name: &str) -> String {
-    format!("Backup/{name} does not exist or has not been received from the API server yet")
-}
-
 /// Makes the kernel kill this process before etcd. In etcd's pod, both start out equally protected.
 pub fn raise_oom_score() {
     if let Err(error) = std::fs::write("/proc/self/oom_score_adj", OOM_SCORE_ADJ) {
@@ -115,7 +111,6 @@ impl Drop for ClientTasks {
     }
 }
 
-/// Spawns the task that updates the `NodeBackup`.
 fn spawn_status_reporter(client: Client, node: &str, state: &Arc<ServerState>) -> JoinHandle<()> {
     let (node, state) = (node.to_string(), state.clone());
     supervisor::spawn("NodeBackup status updates", move || {
@@ -291,7 +286,6 @@ impl BackupWatcher {
         }
     }
 
-    /// Logs a problem once.
     fn warn_once(&mut self, problem: &str) {
         if self.reported != problem {
             tracing::warn!("{problem}");
@@ -346,7 +340,10 @@ impl BackupWatcher {
     fn apply(&mut self, spec: Option<&BackupSpec>, history: TieredRetention) -> bool {
         let mut is_valid = true;
         let plan = match spec {
-            None => BackupPlan::Off(waiting_for_backup_message(&self.name)),
+            None => BackupPlan::Off(format!(
+                "Backup/{} does not exist or has not been received from the API server yet",
+                self.name
+            )),
             Some(spec) => match settings_from_spec(&self.name, spec, history) {
                 Ok(settings) => BackupPlan::On(settings),
                 Err(problem) => {

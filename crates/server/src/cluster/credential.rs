@@ -87,7 +87,6 @@ impl SidecarDir {
         self.store(CREDENTIAL_FILE, &serde_json::to_vec_pretty(credential)?)
     }
 
-    /// Returns the cached spec, if any.
     pub(crate) fn cached_spec(&self) -> Result<Option<BackupSpec>, String> {
         let path = self.0.join(SPEC_FILE);
         let bytes = match read_small(&path, MAX_BYTES) {
@@ -134,13 +133,10 @@ impl SidecarDir {
         annotations: &BTreeMap<String, String>,
     ) -> io::Result<()> {
         if *annotations == self.cached_retention_tiers() {
-            Ok(())
-        } else {
-            self.store(
-                RETENTION_TIERS_FILE,
-                &serde_json::to_vec_pretty(annotations)?,
-            )
+            return Ok(());
         }
+        let json = serde_json::to_vec_pretty(annotations)?;
+        self.store(RETENTION_TIERS_FILE, &json)
     }
 
     fn store(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
@@ -157,7 +153,6 @@ impl SidecarDir {
 /// (pkg/registry/core/serviceaccount/storage/token.go).
 const NODE_BINDING_GATE: &str = "ServiceAccountTokenNodeBinding";
 
-/// An error creating, storing or using a credential.
 #[derive(Debug, thiserror::Error)]
 pub enum CredentialError {
     #[error("the API server is not responding")]

@@ -10,7 +10,7 @@ use cluster_api::resources::{
     MAX_OTHER_ETCD_ENTRIES, NodeBackup, NodeBackupEntry, NodeBackupStatus, NodeMember, OffsiteCopy,
     OffsiteStatus, OtherEtcdStatus, UpgradeStatus,
 };
-use cluster_client::api_error_message;
+use cluster_client::error::{api_error_message, with_timeout};
 use cluster_client::names::SERVER_MANAGER;
 use cluster_client::status::events::EventPublisher;
 use jiff::Timestamp;
@@ -72,18 +72,15 @@ pub(crate) async fn report_status(client: Client, node: String, state: Arc<Serve
             writer.publish_removals(given_up, news).await;
             Ok::<_, kube::Error>(())
         };
-        match tokio::time::timeout(REQUEST_TIMEOUT, writing).await {
-            Ok(Ok(())) => {
+        match with_timeout(REQUEST_TIMEOUT, writing).await {
+            Ok(()) => {
                 retry = FIRST_RETRY;
                 if looks.changed().await.is_err() {
                     return;
                 }
             }
-            failed => {
-                let problem = match failed {
-                    Ok(Err(error)) => api_error_message(&error),
-                    _ => "the API server is not responding".into(),
-                };
+            Err(error) => {
+                let problem = api_error_message(&error);
                 tracing::warn!(
                     retry_s = retry.as_secs(),
                     "cannot update NodeBackup/{}: {problem}; backups are not affected",
@@ -538,7 +535,7 @@ fn to_backup_entry(kept: &RetainedBackup) -> NodeBackupEntry {
 }
 
 /// Formats a time as Kubernetes does.
-fn format_timestamp(time: Timestamp) -> String {
+pub(crate) fn format_timestamp(time: Timestamp) -> String {
     time.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 

@@ -1,7 +1,7 @@
 //! Reports the status of a node's volume in its `NodeBackup`.
 
 use cluster_api::resources::{NodeBackup, VolumeStatus};
-use cluster_client::api_error_message;
+use cluster_client::error::{api_error_message, with_timeout};
 use cluster_client::names::VOLUME_MANAGER;
 use kube::api::{Api, Patch, PatchParams};
 use kube::{Client, Resource};
@@ -42,15 +42,14 @@ pub(crate) async fn report_status(
         }));
         let params = PatchParams::apply(VOLUME_MANAGER).force();
         let writing = all.patch_status(&node, &params, &patch);
-        let problem = match tokio::time::timeout(REQUEST_TIMEOUT, writing).await {
-            Ok(Ok(_)) => {
+        let problem = match with_timeout(REQUEST_TIMEOUT, writing).await {
+            Ok(_) => {
                 written = Some((status, Instant::now()));
                 continue;
             }
             // The node's backup server creates the `NodeBackup`.
-            Ok(Err(kube::Error::Api(refused))) if refused.code == 404 => continue,
-            Ok(Err(error)) => api_error_message(&error),
-            Err(_) => "the API server is not responding".into(),
+            Err(kube::Error::Api(refused)) if refused.code == 404 => continue,
+            Err(error) => api_error_message(&error),
         };
         tracing::warn!(
             "cannot report the volume status to NodeBackup/{node}: {problem}; this does not \

@@ -25,9 +25,7 @@ impl<'e> MetricsWriter<'e> {
     pub(crate) fn new(encoder: DescriptorEncoder<'e>) -> Self {
         MetricsWriter(encoder)
     }
-}
 
-impl MetricsWriter<'_> {
     pub(crate) fn family<M: EncodeMetric + TypedMetric>(
         &mut self,
         name: &str,

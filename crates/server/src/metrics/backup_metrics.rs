@@ -67,13 +67,8 @@ impl ServerStatus {
         out.family(
             "runs",
             "Total number of backup runs, by outcome",
-            [
-                (
-                    [("outcome", "success")],
-                    ConstCounter::new(attempts.successes),
-                ),
-                ([("outcome", "failure")], ConstCounter::new(failures)),
-            ],
+            [("success", attempts.successes), ("failure", failures)]
+                .map(|(outcome, count)| ([("outcome", outcome)], ConstCounter::new(count))),
         )?;
         out.family(
             "failures",

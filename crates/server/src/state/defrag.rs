@@ -1,10 +1,11 @@
 //! Holds the defragmentation window and the result of the last attempt.
 
+use super::locked;
 use crate::http::openmetrics::{MetricsWriter, flag, seconds};
 use jiff::Timestamp;
 use policy::schedule::defrag_window::DefragWindow;
 use std::fmt;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 /// A member that fills up again within a day needs less data, not repeated pauses.
@@ -24,10 +25,6 @@ pub(crate) struct DefragmentState {
     last: Mutex<LastDefragmentation>,
     /// When defragmentation was last attempted, whether or not it succeeded.
     tried: Mutex<Option<Instant>>,
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl DefragmentState {

@@ -46,6 +46,11 @@ const MAX_DELETION_MESSAGES: usize = 16;
 /// How often the repository is scanned. It is also scanned after each backup run.
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
 
+/// Locks `mutex` even if it is poisoned, because a task that panics is restarted.
+pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
 /// Settings that do not change while the server runs.
 pub(crate) struct StaticConfig {
     pub(crate) repository: PathBuf,
@@ -176,7 +181,6 @@ impl ServerState {
         self.plan.borrow().clone()
     }
 
-    /// Waits for the first scan of the repository.
     pub(crate) async fn wait_for_first_scan(&self) {
         let _ = self.subscribe_to_scans().wait_for(|looked| *looked).await;
     }
@@ -196,7 +200,7 @@ impl ServerState {
     }
 
     fn state(&self) -> MutexGuard<'_, (RunStats, Inventory)> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.state)
     }
 
     pub(crate) fn record_attempt(&self, now: Timestamp) {
@@ -236,47 +240,25 @@ impl ServerState {
         self.changed.notify_one();
     }
 
-    fn offsite(&self) -> MutexGuard<'_, Option<OffsiteState>> {
-        self.offsite.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     #[cfg(feature = "offsite")]
     pub(crate) fn update_offsite(&self, change: impl FnOnce(&mut Option<OffsiteState>)) {
-        change(&mut self.offsite());
+        change(&mut locked(&self.offsite));
         self.changed.notify_one();
-    }
-
-    fn other_runs(&self) -> MutexGuard<'_, BTreeMap<String, Option<String>>> {
-        self.other_runs
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records the outcome of a backup run for an additional etcd instance.
     pub(crate) fn record_additional_run(&self, name: &str, problem: Option<String>) {
-        let mut runs = self.other_runs();
-        runs.insert(name.into(), problem);
-        drop(runs);
+        locked(&self.other_runs).insert(name.into(), problem);
         self.changed.notify_one();
     }
 
-    fn change_log_problem(&self) -> MutexGuard<'_, Option<String>> {
-        let problem = self.change_log_problem.lock();
-        problem.unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn set_change_log_problem(&self, problem: Option<String>) {
-        *self.change_log_problem() = problem;
-    }
-
-    fn next_upgrade(&self) -> MutexGuard<'_, Option<UpgradeReadiness>> {
-        let found = self.next_upgrade.lock();
-        found.unwrap_or_else(PoisonError::into_inner)
+        *locked(&self.change_log_problem) = problem;
     }
 
     /// Stores the result of an upgrade check. Returns whether the findings have changed.
     pub(crate) fn set_upgrade_readiness(&self, found: UpgradeReadiness) -> bool {
-        let before = self.next_upgrade().replace(found.clone());
+        let before = locked(&self.next_upgrade).replace(found.clone());
         self.changed.notify_one();
         before.is_none_or(|before| !before.has_same_findings(&found))
     }
@@ -288,7 +270,7 @@ impl ServerState {
 
     /// Discards the run outcomes of additional etcd instances that are not in `names`.
     pub(crate) fn retain_additional_instances(&self, names: &BTreeSet<String>) {
-        self.other_runs().retain(|name, _| names.contains(name));
+        locked(&self.other_runs).retain(|name, _| names.contains(name));
     }
 
     /// Logs an event from a backup run, and counts backups deleted to free disk space.
@@ -393,7 +375,7 @@ impl ServerState {
         }
         let places = ours.iter().map(|(of, entry)| of.root().join(&entry.name));
         let places: Vec<_> = places.collect();
-        let is_due = self.used().as_ref().is_none_or(|used| {
+        let is_due = locked(&self.used).as_ref().is_none_or(|used| {
             used.places != places && used.since.elapsed() >= used.took * DUTY_CYCLE_DIVISOR
         });
         if !is_due {
@@ -404,16 +386,12 @@ impl ServerState {
         for (repository, entry) in &ours {
             space.add(repository, entry, &|| ());
         }
-        *self.used() = Some(MeasuredUsage {
+        *locked(&self.used) = Some(MeasuredUsage {
             places,
             bytes: space.bytes(),
             took: started.elapsed(),
             since: Instant::now(),
         });
-    }
-
-    fn used(&self) -> MutexGuard<'_, Option<MeasuredUsage>> {
-        self.used.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn scan_repository(&self) {
@@ -468,13 +446,11 @@ impl ServerState {
 
     #[cfg(feature = "kubernetes")]
     pub(crate) fn set_change_log_exclusions(&self, prefixes: Vec<String>) {
-        let left_out = self.left_out_of_changes.lock();
-        *left_out.unwrap_or_else(PoisonError::into_inner) = Some(prefixes);
+        *locked(&self.left_out_of_changes) = Some(prefixes);
     }
 
     pub(crate) fn change_log_exclusions(&self) -> Option<Vec<String>> {
-        let left_out = self.left_out_of_changes.lock();
-        left_out.unwrap_or_else(PoisonError::into_inner).clone()
+        locked(&self.left_out_of_changes).clone()
     }
 
     pub(crate) fn status(&self, now: Timestamp) -> ServerStatus {
@@ -490,23 +466,21 @@ impl ServerState {
             next_due: settings.and_then(|set| set.schedule.next_after(now, &set.zone)),
             freshness: settings.map(|set| kept.freshness(&set.schedule, &set.zone, now)),
             others: self.additional_instances(&kept, settings, now),
-            offsite: self.offsite().clone().map(|offsite| {
+            offsite: locked(&self.offsite).clone().map(|offsite| {
                 let stale_at = offsite.stale_at(settings);
                 (offsite, stale_at)
             }),
-            change_log_problem: self.change_log_problem().clone(),
+            change_log_problem: locked(&self.change_log_problem).clone(),
             defragmentation: self.defragment.last(),
-            next_upgrade: self.next_upgrade().clone(),
-            used_bytes: self.used().as_ref().map(|used| used.bytes),
+            next_upgrade: locked(&self.next_upgrade).clone(),
+            used_bytes: locked(&self.used).as_ref().map(|used| used.bytes),
             standby: self.standby.load(Ordering::Relaxed),
             plan,
             attempts,
             kept,
         }
     }
-}
 
-impl ServerState {
     /// Returns the additional etcd instances that were discovered or have backups.
     fn additional_instances(
         &self,
@@ -514,7 +488,7 @@ impl ServerState {
         settings: Option<&ScheduleSettings>,
         now: Timestamp,
     ) -> Vec<AdditionalEtcdState> {
-        let runs = self.other_runs();
+        let runs = locked(&self.other_runs);
         let names: BTreeSet<_> = runs.keys().chain(kept.others.keys()).collect();
         let others = names.into_iter().map(|name| {
             let run = runs.get(name);

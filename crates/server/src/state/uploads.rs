@@ -8,7 +8,6 @@ use policy::schedule::uploads::{ZonedSchedule, stale_at};
 use prometheus_client::metrics::counter::ConstCounter;
 use std::fmt;
 
-/// A backup that has been uploaded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct UploadedBackup {
     pub(crate) name: String,
@@ -35,7 +34,7 @@ pub(crate) struct OffsiteCheckStatus {
     pub(crate) other_server: Option<String>,
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct OffsiteState {
     /// The destination URL.
     pub(crate) place: String,
@@ -61,15 +60,7 @@ impl OffsiteState {
         OffsiteState {
             place,
             times,
-            last: None,
-            waits_since: None,
-            signer: String::new(),
-            decrypted_at: None,
-            checked: OffsiteCheckStatus::default(),
-            problem: None,
-            successes: 0,
-            failures: 0,
-            sent_bytes: 0,
+            ..OffsiteState::default()
         }
     }
 

@@ -52,10 +52,12 @@ impl ScrubTask<'_> {
         // Use a separate watchdog, so that a slow read of a bad sector does not block backup runs.
         let disk = DiskWatchdog::default();
         let path = self.backup_path.to_path_buf();
-        let opening = move || match path.is_dir() {
-            true => Repository::open_as_owner(&path)?.with_additional_etcds(),
+        let opening = move || {
             // The first backup run creates the directory.
-            false => Ok(Vec::new()),
+            if !path.is_dir() {
+                return Ok(Vec::new());
+            }
+            Repository::open_as_owner(&path)?.with_additional_etcds()
         };
         let mut result = Ok(());
         for repository in disk.run("opening the backup directory", opening).await?? {

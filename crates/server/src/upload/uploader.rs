@@ -36,6 +36,8 @@ const CHECK_INTERVAL: SignedDuration = SignedDuration::from_hours(24);
 /// schedule would keep them from ever finishing.
 const MIN_TIME_SLICE: Duration = Duration::from_secs(10 * 60);
 
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
+
 #[derive(Clone)]
 pub(crate) struct Uploader {
     pub(crate) wanted: watch::Receiver<UploadConfig>,
@@ -86,10 +88,10 @@ enum DueAction {
 impl DueAction {
     fn select(is_copy_due: bool, listed_at: Option<Timestamp>, now: Timestamp) -> Option<Self> {
         let must_look = listed_at.is_some_and(|at| now.duration_since(at).abs() >= CHECK_INTERVAL);
-        match is_copy_due {
-            true => Some(DueAction::Copy),
-            false => must_look.then_some(DueAction::Look),
+        if is_copy_due {
+            return Some(DueAction::Copy);
         }
+        must_look.then_some(DueAction::Look)
     }
 }
 
@@ -150,7 +152,8 @@ impl Uploader {
             let (plan_now, path) = (plan.clone(), self.backup_path.clone());
             let monitor = self.new_monitor(None);
             let copying = move || {
-                let copied = upload_or_check(due, &plan_now, &path, &monitor);
+                let copied = upload_or_check(due, &plan_now, &path, &monitor)
+                    .map_err(|error| error.to_string());
                 let problem = match &copied {
                     // A canceled upload is not a failure.
                     Err(_) if monitor.must_end() => None,
@@ -209,7 +212,8 @@ impl Uploader {
         let until = Instant::now().checked_add(wait.unwrap_or_default().max(MIN_TIME_SLICE));
         let monitor = self.new_monitor(until);
         let (plan, path) = (plan.clone(), self.backup_path.clone());
-        let copying = move || copy_former(&plan, &path, &monitor);
+        let copying =
+            move || copy_former(&plan, &path, &monitor).map_err(|error| error.to_string());
         let copied = tokio::select! {
             copied = tokio::task::spawn_blocking(copying) => copied,
             () = self.stop.wait() => return,
@@ -282,13 +286,8 @@ impl Uploader {
     }
 
     fn record_success(&self, signed: NodeUploadReport, plan: &UploadPlan) {
-        let NodeUploadReport {
-            copied,
-            signer,
-            decrypted_at,
-            warnings,
-        } = signed;
-        for warning in warnings {
+        let copied = signed.copied;
+        for warning in signed.warnings {
             tracing::warn!("{warning}");
         }
         let checked = check_status(&copied.health);
@@ -325,8 +324,8 @@ impl Uploader {
             if is_new {
                 state.waits_since = None;
             }
-            state.signer = signer;
-            state.decrypted_at = decrypted_at;
+            state.signer = signed.signer;
+            state.decrypted_at = signed.decrypted_at;
             state.checked = checked;
             state.problem = None;
             state.successes += u64::from(is_new);
@@ -401,33 +400,25 @@ fn upload_or_check(
     plan: &UploadPlan,
     backup_path: &Path,
     monitor: &dyn ProgressMonitor,
-) -> Result<NodeUploadReport, String> {
-    let recipients = plan.keys.recipients().map_err(|error| error.to_string())?;
-    let store = plan
-        .place
-        .open(&plan.store)
-        .map_err(|error| error.to_string())?;
+) -> Result<NodeUploadReport, BoxError> {
+    let recipients = plan.keys.recipients()?;
+    let store = plan.place.open(&plan.store)?;
     let node = node_uploads(plan, backup_path, Some(&recipients));
-    let copied = match due {
-        DueAction::Copy => node.upload_latest(&*store, monitor),
-        DueAction::Look => node.check_and_repair(&*store, monitor),
-    };
-    copied.map_err(|error| error.to_string())
+    Ok(match due {
+        DueAction::Copy => node.upload_latest(&*store, monitor)?,
+        DueAction::Look => node.check_and_repair(&*store, monitor)?,
+    })
 }
 
 fn copy_former(
     plan: &UploadPlan,
     backup_path: &Path,
     monitor: &dyn ProgressMonitor,
-) -> Result<FinalBackupUploads, String> {
-    let recipients = plan.keys.recipients().map_err(|error| error.to_string())?;
-    let store = plan
-        .place
-        .open(&plan.store)
-        .map_err(|error| error.to_string())?;
-    let copied =
-        node_uploads(plan, backup_path, Some(&recipients)).upload_final_backups(&*store, monitor);
-    copied.map_err(|error| error.to_string())
+) -> Result<FinalBackupUploads, BoxError> {
+    let recipients = plan.keys.recipients()?;
+    let store = plan.place.open(&plan.store)?;
+    let node = node_uploads(plan, backup_path, Some(&recipients));
+    Ok(node.upload_final_backups(&*store, monitor)?)
 }
 
 fn uploaded_backup(last: LastUpload, key: &OffsiteKey, sent_bytes: Option<u64>) -> UploadedBackup {

@@ -53,10 +53,8 @@ impl ReloadableCertificate {
             let of = files.clone();
             let read = disk.run("reading the metrics certificate", move || read(&of));
             let read = read.await.map_err(|hangs| hangs.to_string()).flatten();
-            let problem = match self.install_if_changed(read, &mut taken) {
-                Ok(()) => String::new(),
-                Err(problem) => problem,
-            };
+            let installed = self.install_if_changed(read, &mut taken);
+            let problem = installed.err().unwrap_or_default();
             if !problem.is_empty() && problem != reported {
                 tracing::warn!(
                     "cannot load the metrics certificate from {}: {problem}; keeping the \
