@@ -8,7 +8,7 @@ use disk::durable_file::SYNC_INTERVAL_BYTES;
 use disk::progress::{NoopMonitor, SharedMonitor};
 use host::control_plane_archive;
 use repository::directory::block_hashes;
-use repository::verify::digest::HashingWriter;
+use repository::verify::checksums::HashingWriter;
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};

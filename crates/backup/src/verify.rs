@@ -26,7 +26,7 @@ use repository::directory::{LockedRepository, Repository};
 use repository::verify::hash_comparison;
 use repository::verify::hash_comparison::HashComparison;
 use restore::RestoreRefusal;
-use restore::database_facts::read_database_info;
+use restore::database::read_database_info;
 use rustix::fs::Advice;
 use std::fs::File;
 use std::io;

@@ -94,26 +94,24 @@ impl EntryStatus {
             EntryKind::Backup(_) => "cannot restore backup",
             _ => "cannot read backup",
         };
-        let record = entry.metadata().cloned();
+        let record = entry.metadata();
         let own_disk_bytes = disk_use.freed_by(&BTreeSet::from([entry.name.as_str()]));
         EntryStatus {
             own_disk_bytes: (kind != "foreign").then_some(own_disk_bytes),
-            name: entry.name,
+            name: entry.name.clone(),
             etcd,
             kind,
             provenance: entry.provenance,
             held: entry.held,
             problem,
-            not_restorable: record
-                .as_ref()
-                .is_some_and(|one| one.not_restorable.is_some()),
+            not_restorable: record.is_some_and(|one| one.not_restorable.is_some()),
             what,
-            origin: record.as_ref().map(|record| record.origin.clone()),
-            time: record.as_ref().map(|record| record.started_at),
-            revision: record.as_ref().map(|record| record.snapshot.revision),
-            size_bytes: record.as_ref().map(|record| record.snapshot.size_bytes),
-            written_bytes: record.as_ref().map(BackupMetadata::written_on_disk_bytes),
-            space: record.as_ref().and_then(|record| record.space.clone()),
+            origin: record.map(|record| record.origin.clone()),
+            time: record.map(|record| record.started_at),
+            revision: record.map(|record| record.snapshot.revision),
+            size_bytes: record.map(|record| record.snapshot.size_bytes),
+            written_bytes: record.map(BackupMetadata::written_on_disk_bytes),
+            space: record.and_then(|record| record.space.clone()),
             verified: record
                 .map(|record| record.verified.clone())
                 .unwrap_or_default(),

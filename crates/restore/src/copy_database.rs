@@ -148,10 +148,7 @@ fn copy(
             Err(_) => at,
         };
         let start = start.min(used_end);
-        let hole = match rustix::fs::seek(&source.file, SeekFrom::Hole(start)) {
-            Ok(hole) => hole,
-            Err(_) => total_bytes,
-        };
+        let hole = rustix::fs::seek(&source.file, SeekFrom::Hole(start)).unwrap_or(total_bytes);
         let end = hole
             .min(used_end)
             .min(start.saturating_add(CHUNK_BYTES))

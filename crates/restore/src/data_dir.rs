@@ -2,7 +2,6 @@
 
 use super::database::{rewrite_pages, write_rewritten_pages};
 use super::error::RestoreError;
-use super::owner;
 use super::plan::RestorePlan;
 use super::settings::RestoreSettings;
 use crate::copy_database::{CopyMethod, clone_or_copy};
@@ -22,10 +21,11 @@ use jiff::Timestamp;
 use rustix::fs::FlockOperation;
 use rustix::io::Errno;
 use serde::Serialize;
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use text::shell::ShellCommand;
 
 /// The result of a successful restore.
 #[derive(Debug, Clone, Serialize)]
@@ -48,21 +48,18 @@ pub fn restore(
 ) -> Result<RestoreOutcome, RestoreError> {
     let settings = &plan.settings;
     let place = DataDirBuilder::prepare(settings)?;
-    let built = place.build(plan, settings, now, monitor);
-    match built.and_then(|restored| place.publish().map(|()| restored)) {
-        Ok(restored) => Ok(restored),
-        Err(error) => {
-            place.discard(settings);
-            Err(error)
-        }
-    }
+    let built = place.build(plan, now, monitor);
+    let published = built.and_then(|restored| place.publish().map(|()| restored));
+    published.inspect_err(|_| place.discard())
 }
 
 /// A data directory under construction.
 struct DataDirBuilder {
     data_dir: PathBuf,
     member_new: PathBuf,
-    wal: WalLocation,
+    /// A separate WAL directory, which the same rename cannot publish. Its segment stays empty
+    /// until the last step, and etcd does not start with an empty segment.
+    wal_dir: Option<PathBuf>,
     /// Identifies this restore, so that its leftovers can be recognized after a crash.
     id: String,
     /// True if this restore created the data directory.
@@ -71,13 +68,6 @@ struct DataDirBuilder {
     had_wal_dir: bool,
     /// Prevents two concurrent restores from building the same directory.
     _lock: File,
-}
-
-enum WalLocation {
-    InMember,
-    /// A separate directory, which the same rename cannot publish. Its segment stays empty until
-    /// the last step, and etcd does not start with an empty segment.
-    Apart(PathBuf),
 }
 
 impl DataDirBuilder {
@@ -106,10 +96,7 @@ impl DataDirBuilder {
             had_wal_dir: wal_dir.is_some_and(|dir| dir.symlink_metadata().is_ok()),
             member_new: data_dir.join(MEMBER_NEW),
             data_dir,
-            wal: match &settings.wal_dir {
-                Some(dir) => WalLocation::Apart(dir.clone()),
-                None => WalLocation::InMember,
-            },
+            wal_dir: settings.wal_dir.clone(),
             id: settings.id.clone(),
             is_created,
             _lock: lock,
@@ -119,15 +106,15 @@ impl DataDirBuilder {
     fn build(
         &self,
         plan: &RestorePlan,
-        settings: &RestoreSettings,
         now: Timestamp,
         monitor: &dyn ProgressMonitor,
     ) -> Result<RestoreOutcome, RestoreError> {
+        let settings = &plan.settings;
         let create_dir = |path: &Path| {
             durable_file::create_dir_all(path).map_err(RestoreError::io("create", path))
         };
         create_dir(&self.member_new)?;
-        self.write_marker(settings)?;
+        self.write_marker()?;
         let snap = self.member_new.join("snap");
         create_dir(&snap)?;
         let db = snap.join("db");
@@ -157,7 +144,7 @@ impl DataDirBuilder {
         let placing = placed.placing;
         drop((copied, placed));
 
-        self.write_metadata(plan, settings, now, placing)?;
+        self.write_metadata(plan, now, placing)?;
         self.write_wal(plan)?;
         if plan.etcd_version.has_snapshot_file() {
             let (name, bytes) = snapshot_file(&plan.members);
@@ -168,7 +155,7 @@ impl DataDirBuilder {
         self.inherit_owner(settings)?;
         let owner = match settings.witnesses.data_dir {
             Some(_) => None,
-            None => owner::ownership_hint(&self.data_dir, settings.wal_dir.as_deref()),
+            None => ownership_hint(&self.data_dir, settings.wal_dir.as_deref()),
         };
         Ok(RestoreOutcome {
             owner,
@@ -179,63 +166,57 @@ impl DataDirBuilder {
     }
 
     /// Writes preliminary metadata before anything else, to mark the directory as a restore's.
-    fn write_marker(&self, settings: &RestoreSettings) -> Result<(), RestoreError> {
-        let mark = RestoreMetadata {
-            version: 1,
-            id: self.id.clone(),
-            wal_dir: settings.wal_dir.clone(),
-            had_wal_dir: self.had_wal_dir,
-            done: None,
-        };
+    fn write_marker(&self) -> Result<(), RestoreError> {
         let path = self.member_new.join(RESTORE_METADATA_FILE);
-        let json = serde_json::to_vec_pretty(&mark).map_err(io::Error::from);
+        let json = self.metadata_json(None);
         json.and_then(|json| durable_file::write(&path, &json))
             .and_then(|()| durable_file::sync_dir(&self.member_new))
             .map_err(RestoreError::io("write", &path))
     }
 
-    fn write_metadata(
-        &self,
-        plan: &RestorePlan,
-        settings: &RestoreSettings,
-        now: Timestamp,
-        placed: CopyMethod,
-    ) -> Result<(), RestoreError> {
+    fn metadata_json(&self, done: Option<CompletedRestore>) -> io::Result<Vec<u8>> {
         let record = RestoreMetadata {
             version: 1,
             id: self.id.clone(),
-            wal_dir: settings.wal_dir.clone(),
+            wal_dir: self.wal_dir.clone(),
             had_wal_dir: self.had_wal_dir,
-            done: Some(CompletedRestore {
-                restored_at: now,
-                snapshot: plan.source.path.to_string_lossy().into_owned(),
-                cluster_id: format!("{:x}", plan.cluster_id),
-                member_id: format!("{:x}", plan.member_id),
-                revision: plan.revision(),
-                shares_blocks_with_snapshot: placed == CopyMethod::Clone,
-            }),
+            done,
         };
+        Ok(serde_json::to_vec_pretty(&record)?)
+    }
+
+    fn write_metadata(
+        &self,
+        plan: &RestorePlan,
+        now: Timestamp,
+        placed: CopyMethod,
+    ) -> Result<(), RestoreError> {
+        let json = self.metadata_json(Some(CompletedRestore {
+            restored_at: now,
+            snapshot: plan.source.path.to_string_lossy().into_owned(),
+            cluster_id: format!("{:x}", plan.cluster_id),
+            member_id: format!("{:x}", plan.member_id),
+            revision: plan.revision(),
+            shares_blocks_with_snapshot: placed == CopyMethod::Clone,
+        }));
         let path = self.member_new.join(RESTORE_METADATA_FILE);
-        let json = serde_json::to_vec_pretty(&record).map_err(io::Error::from);
         json.and_then(|json| durable_file::replace(&path, &json))
             .map_err(RestoreError::io("write", &path))
     }
 
     fn write_wal(&self, plan: &RestorePlan) -> Result<(), RestoreError> {
         let bytes = WalWriter::new_cluster(&plan.members, plan.member_id, plan.cluster_id);
-        let (dir, file, is_apart) = match &self.wal {
-            WalLocation::InMember => {
-                let dir = self.member_new.join("wal");
-                let file = dir.join(WalWriter::FILE_NAME);
-                (dir, file, false)
-            }
-            WalLocation::Apart(dir) => (dir.clone(), staged_segment_path(dir, &self.id), true),
+        let in_member = || self.member_new.join("wal");
+        let dir = self.wal_dir.clone().unwrap_or_else(in_member);
+        let file = match self.wal_dir {
+            Some(_) => staged_segment_path(&dir, &self.id),
+            None => dir.join(WalWriter::FILE_NAME),
         };
         durable_file::create_parents(&dir)
             .and_then(|()| durable_file::create_dir_all(&dir))
             .map_err(RestoreError::io("create", &dir))?;
         durable_file::write(&file, &bytes).map_err(RestoreError::io("write", &file))?;
-        if is_apart {
+        if self.wal_dir.is_some() {
             let empty = dir.join(WalWriter::FILE_NAME);
             durable_file::write(&empty, b"").map_err(RestoreError::io("write", &empty))?;
         }
@@ -289,7 +270,7 @@ impl DataDirBuilder {
             },
         };
         durable_file::publish(&self.member_new, &member).map_err(failed)?;
-        if let WalLocation::Apart(dir) = &self.wal {
+        if let Some(dir) = &self.wal_dir {
             let segment = dir.join(WalWriter::FILE_NAME);
             let new = staged_segment_path(dir, &self.id);
             durable_file::rename(&new, &segment).map_err(RestoreError::io("publish", &segment))?;
@@ -299,9 +280,8 @@ impl DataDirBuilder {
     }
 
     /// Removes the partial result on a best-effort basis. The next restore removes the rest.
-    fn discard(&self, settings: &RestoreSettings) {
-        if let Ok(Some(left)) = leftovers::check_empty(&self.data_dir, settings.wal_dir.as_deref())
-        {
+    fn discard(&self) {
+        if let Ok(Some(left)) = leftovers::check_empty(&self.data_dir, self.wal_dir.as_deref()) {
             let _ = left.remove();
         }
         if self.is_created {
@@ -309,4 +289,46 @@ impl DataDirBuilder {
             let _ = std::fs::remove_dir(&self.data_dir);
         }
     }
+}
+
+/// The maximum number of sibling directories to inspect.
+const MAX_SIBLINGS: usize = 1000;
+
+/// Returns a `chown` hint for a root-owned data directory, for use when etcd's user is unknown.
+/// Returns `None` if another user owns the directory.
+fn ownership_hint(data_dir: &Path, wal_dir: Option<&Path>) -> Option<String> {
+    let own = data_dir.symlink_metadata().ok()?;
+    if own.uid() != 0 {
+        return None;
+    }
+    let dirs = [data_dir].into_iter().chain(wal_dir).map(Path::display);
+    let chown = |owner: &str| ShellCommand::new("chown -R").arg(owner).args(dirs);
+    Some(match find_non_root_neighbor(data_dir) {
+        Some((other, owner)) => {
+            let (user, group) = (owner.uid(), owner.gid());
+            format!(
+                "root, but {} is owned by UID {user}. If etcd runs as that user, run `{}` before \
+                 starting etcd",
+                other.display(),
+                chown(&format!("{user}:{group}"))
+            )
+        }
+        None => format!(
+            "root; if etcd runs as another user, run `{}` before starting etcd",
+            chown("USER:")
+        ),
+    })
+}
+
+/// Finds a sibling data directory, or else the parent directory, that root does not own.
+fn find_non_root_neighbor(data_dir: &Path) -> Option<(PathBuf, Metadata)> {
+    let above = data_dir.parent()?;
+    let neighbours = files_in(above).unwrap_or_default().into_iter();
+    let old = neighbours
+        .take(MAX_SIBLINGS)
+        .filter(|path| path != data_dir && path.join(MEMBER).is_dir());
+    old.chain([above.to_path_buf()]).find_map(|path| {
+        let owner = path.symlink_metadata().ok()?;
+        (owner.uid() != 0).then_some((path, owner))
+    })
 }

@@ -1,11 +1,10 @@
-//! Rewrites the copied database for the new cluster.
+//! Reads the state of an etcd database, and rewrites a copy of it for the new cluster.
 
 use super::error::RestoreError;
-use crate::database_facts::read_database_info;
 use disk::durable_file;
 use etcd_file::ReadAt;
 use etcd_file::bolt::{BoltFile, BoltRewrite, PendingWrites};
-use etcd_file::new_cluster::{ClusterChanges, DatabaseInfo, apply_cluster_changes};
+use etcd_file::new_cluster::{self, ClusterChanges, DatabaseInfo, apply_cluster_changes};
 use std::fs::File;
 use std::path::Path;
 
@@ -20,11 +19,10 @@ pub(super) fn rewrite_pages(
     if read_database_info(data, path)? != *facts {
         return Err(RestoreError::Changed { path: path.into() });
     }
-    let damaged = |error: &dyn ToString| RestoreError::corrupt(path, error.to_string());
-    let bolt = BoltFile::open(data).map_err(|error| damaged(&error))?;
-    let mut rewrite = BoltRewrite::new(&bolt).map_err(|error| damaged(&error))?;
-    apply_cluster_changes(&mut rewrite, changes).map_err(|error| damaged(&error))?;
-    rewrite.finish().map_err(|error| damaged(&error))
+    let bolt = BoltFile::open(data).map_err(RestoreError::corrupt_in(path))?;
+    let mut rewrite = BoltRewrite::new(&bolt).map_err(RestoreError::corrupt_in(path))?;
+    apply_cluster_changes(&mut rewrite, changes).map_err(RestoreError::corrupt_in(path))?;
+    rewrite.finish().map_err(RestoreError::corrupt_in(path))
 }
 
 /// Writes the new pages first, then the meta pages that point to them.
@@ -39,4 +37,10 @@ pub(super) fn write_rewritten_pages(
         .and_then(|()| durable_file::write_at(file, &rewritten.metas, 0))
         .and_then(|()| durable_file::sync(file))
         .map_err(RestoreError::io("write", path))
+}
+
+pub fn read_database_info(data: &dyn ReadAt, path: &Path) -> Result<DatabaseInfo, RestoreError> {
+    let bolt = BoltFile::open(data).map_err(RestoreError::corrupt_in(path))?;
+    let rewrite = BoltRewrite::new(&bolt).map_err(RestoreError::corrupt_in(path))?;
+    new_cluster::read_database_info(&rewrite).map_err(RestoreError::corrupt_in(path))
 }

@@ -88,13 +88,12 @@ mod any_path {
 /// did not come from a restore.
 #[must_use]
 pub fn restored_cluster_id(data_dir: &Path) -> Option<String> {
-    let json = read_small(
-        &data_dir.join(MEMBER).join(RESTORE_METADATA_FILE),
-        MAX_METADATA_BYTES,
-    )
-    .ok()?;
-    let record: RestoreMetadata = serde_json::from_slice(&json).ok()?;
-    Some(record.done?.cluster_id)
+    Some(read_metadata(&data_dir.join(MEMBER))?.done?.cluster_id)
+}
+
+fn read_metadata(dir: &Path) -> Option<RestoreMetadata> {
+    let json = read_small(&dir.join(RESTORE_METADATA_FILE), MAX_METADATA_BYTES).ok()?;
+    serde_json::from_slice(&json).ok()
 }
 
 /// Returns the temporary path of the segment in a separate WAL directory.
@@ -170,8 +169,7 @@ pub(super) fn check_empty(
 impl UnfinishedRestore {
     /// Recognizes `path` as the leftovers of an interrupted restore.
     fn detect(path: &Path, data_dir: &Path) -> Option<UnfinishedRestore> {
-        let record = read_small(&path.join(RESTORE_METADATA_FILE), MAX_METADATA_BYTES).ok();
-        let record = record.and_then(|json| serde_json::from_slice::<RestoreMetadata>(&json).ok());
+        let record = read_metadata(path);
         let unfinished = |is_published, record| UnfinishedRestore {
             dir: path.into(),
             is_published,
@@ -180,20 +178,13 @@ impl UnfinishedRestore {
         if path == data_dir.join(MEMBER_NEW) {
             // The metadata file is created first and removed last.
             let mut entries = std::fs::read_dir(path).ok()?;
-            return match record {
-                Some(record) => Some(unfinished(false, Some(record))),
-                // The metadata file may be only partly written.
-                None => entries
-                    .all(|entry| {
-                        entry.is_ok_and(|entry| {
-                            entry
-                                .file_name()
-                                .to_string_lossy()
-                                .starts_with(RESTORE_METADATA_FILE)
-                        })
-                    })
-                    .then(|| unfinished(false, None)),
+            // The metadata file may be only partly written.
+            let is_metadata = |entry: std::fs::DirEntry| {
+                let name = entry.file_name();
+                name.to_string_lossy().starts_with(RESTORE_METADATA_FILE)
             };
+            let is_ours = record.is_some() || entries.all(|entry| entry.is_ok_and(is_metadata));
+            return is_ours.then(|| unfinished(false, record));
         }
         let record = record.filter(|_| path == data_dir.join(MEMBER))?;
         let wal_dir = record.wal_dir.as_ref()?;
@@ -227,10 +218,7 @@ impl UnfinishedRestore {
 
     /// Removes the leftovers in an order that keeps them recognizable if this is interrupted too.
     pub(super) fn remove(&self) -> Result<(), RestoreError> {
-        let failed = |path: &Path| {
-            let path = path.to_path_buf();
-            move |error| RestoreError::io("remove", &path)(error)
-        };
+        let failed = |path: &Path| RestoreError::io("remove", path);
         let mut dir = self.dir.clone();
         if self.is_published {
             let hidden = dir.with_file_name(MEMBER_NEW);

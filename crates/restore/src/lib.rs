@@ -14,8 +14,7 @@
 mod copy_database;
 mod data_dir;
 pub mod data_dir_lock;
-mod database;
-pub mod database_facts;
+pub mod database;
 mod diff;
 mod error;
 pub mod etcd_log;
@@ -25,11 +24,9 @@ pub mod newest_source;
 mod objects;
 mod old_data_dir;
 pub mod options;
-mod owner;
 mod plan;
 mod point_in_time;
 mod random;
-mod refusal;
 mod restore_point;
 mod revision_floor;
 mod select_snapshot;
@@ -51,7 +48,7 @@ pub use data_dir_lock::is_locked;
 pub use copy_database::CopyMethod;
 pub use diff::compare::{ChangedKey, DiffSide, KeyRecord, KeyspaceDiff, WalReplaySummary};
 pub use diff::report::{DiffSummary, DiffTotals, DiffWriteError, display_kind, write_diff_json};
-pub use error::RestoreError;
+pub use error::{RestoreError, RestoreRefusal};
 pub use leftovers::{RESTORE_METADATA_FILE, restored_cluster_id};
 pub use objects::{cluster_uid, read_stored_value, read_stored_values, read_volume_attachments};
 pub use old_data_dir::StoppedMember;
@@ -62,7 +59,6 @@ pub use point_in_time::find::{resolve_recovery_point, restorable_ranges};
 pub use point_in_time::recovery_window::RestorableRange;
 pub use point_in_time::roll_forward::point_in_time_caveats;
 pub use random::random_restore_id;
-pub use refusal::RestoreRefusal;
 pub use restore_point::{LostChanges, RecoveryTarget, ResolvedRecoveryPoint, RestorePoint};
 pub use select_snapshot::{
     INCARNATION_PROMPT, LATEST, LatestBackup, SelectSnapshotError, SelectedSnapshot,

@@ -2,7 +2,7 @@
 
 use super::error::RestoreError;
 use crate::data_dir_lock::{DB_FILE, SNAP_DIR, is_locked};
-use crate::database_facts::read_database_info;
+use crate::database::read_database_info;
 use crate::new_cluster::revision_bump::RevisionEvidence;
 use crate::wal_files::{WAL_DIR, WalSegmentFiles, WalSummary};
 use disk::regular_file::RegularFile;

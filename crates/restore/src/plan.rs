@@ -1,10 +1,9 @@
 //! Plans a restore without changing anything on disk.
 
-use super::error::RestoreError;
-use super::refusal::RestoreRefusal;
+use super::error::{RestoreError, RestoreRefusal};
 use super::settings::{ClusterIdSeed, RestoreSettings};
 use super::source::RestoreSource;
-use crate::database_facts::read_database_info;
+use crate::database::read_database_info;
 use crate::leftovers;
 use crate::new_cluster::revision_bump::{BumpTarget, RevisionBump};
 use crate::new_cluster::token::RestoreId;
@@ -177,11 +176,8 @@ pub fn plan_restore(
             ShellCommand::fragment().option("--bump-to-revision", target.revision)
         ));
     }
-    let (token, restore_id) = derive_token(
-        &settings,
-        &source,
-        target.as_ref().map(|target| target.revision),
-    )?;
+    let revision = target.as_ref().map(|target| target.revision);
+    let (token, restore_id) = derive_token(&settings, &source, revision)?;
     let mut members: Vec<_> = settings
         .cluster
         .members()
@@ -191,14 +187,7 @@ pub fn plan_restore(
     members.sort_by_key(|member| member.id);
     let own = members.iter().find(|member| member.name == settings.name);
     let needed_bytes = source.data_bytes.saturating_add(OVERHEAD_BYTES);
-    let free_bytes = free_bytes(&settings.data_dir)?;
-    if free_bytes < needed_bytes {
-        return Err(RestoreError::InsufficientSpace {
-            path: settings.data_dir.clone(),
-            free_bytes,
-            needed_bytes,
-        });
-    }
+    let free_bytes = ensure_space(&settings.data_dir, needed_bytes)?;
     Ok(RestorePlan {
         member_id: own.map_or(0, |own| own.id),
         cluster_id: cluster_id(&members),
@@ -247,11 +236,25 @@ fn derive_token(
         let path = source.path.clone();
         return Err(RestoreError::NotAsOnFirstNode { path });
     }
-    let id = match is_given {
-        true => id.clone(),
-        false => id.bound_to(&data, revision),
+    let id = if is_given {
+        id.clone()
+    } else {
+        id.bound_to(&data, revision)
     };
     Ok((id.token(&data, revision), Some(id)))
+}
+
+/// Checks that `needed_bytes` fit in `dir`, and returns the free space.
+pub(super) fn ensure_space(dir: &Path, needed_bytes: u64) -> Result<u64, RestoreError> {
+    let free_bytes = free_bytes(dir)?;
+    if free_bytes < needed_bytes {
+        return Err(RestoreError::InsufficientSpace {
+            path: dir.into(),
+            free_bytes,
+            needed_bytes,
+        });
+    }
+    Ok(free_bytes)
 }
 
 /// Returns the free space on the filesystem of `dir`, which need not exist yet.
@@ -279,8 +282,6 @@ fn same_addresses(one: &[String], other: &[String]) -> bool {
         all.sort();
         Some(all)
     };
-    match (resolved(one), resolved(other)) {
-        (Some(one), Some(other)) => one == other,
-        _ => false,
-    }
+    let both = resolved(one).zip(resolved(other));
+    both.is_some_and(|(one, other)| one == other)
 }

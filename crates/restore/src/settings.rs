@@ -17,7 +17,6 @@ pub struct RestoreSettings {
     pub data_dir: PathBuf,
     /// The WAL directory, if it is outside the data directory.
     pub wal_dir: Option<PathBuf>,
-    /// The name of the member.
     pub name: String,
     /// All members of the new cluster.
     pub cluster: InitialCluster,

@@ -1,8 +1,9 @@
 //! Opens the source of a restore: a backup, a snapshot from any tool, or a member's database.
 
 use super::error::RestoreError;
-use crate::database_facts::read_database_info;
+use crate::database::read_database_info;
 use crate::restore_point::RestorePoint;
+use change_log::{LogHistory, SourceDatabase};
 use disk::regular_file::{RegularFile, read_small};
 use etcd_file::membership::StoredMember;
 use etcd_file::new_cluster::DatabaseInfo;
@@ -146,6 +147,14 @@ impl RestoreSource {
         };
         let path = dir.join(name);
         read(&path).map_err(RestoreError::io("read", &path))
+    }
+
+    /// Returns whether `history` continues this data.
+    pub(super) fn is_continued_by(&self, history: &LogHistory<'_>) -> Result<bool, RestoreError> {
+        let data = self.data();
+        let database = SourceDatabase::open(&data).map_err(RestoreError::corrupt_in(&self.path))?;
+        let continues = history.continues(&database);
+        continues.map_err(RestoreError::corrupt_in(&self.path))
     }
 
     /// Returns the database without the SHA-256 trailer.

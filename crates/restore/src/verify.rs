@@ -10,7 +10,7 @@ use etcd_file::{FileAccessError, FilePrefix, ReadAt, snapshot_file};
 use repository::directory::block_hashes;
 use repository::directory::block_hashes::BlockCompareError;
 use serde::Serialize;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 use std::path::Path;
 use text::hex::hex;
 
@@ -76,16 +76,11 @@ pub(super) fn verify_against_source(
                         },
                     ),
                 })?;
-        return match found {
-            None => Ok(VerificationMethod::Blocks),
-            Some(place) => Err(RestoreError::corrupt(
-                &source.path,
-                format!(
-                    "checksum mismatch at offsets {} to {}",
-                    place.start, place.end
-                ),
-            )),
+        let Some(Range { start, end }) = found else {
+            return Ok(VerificationMethod::Blocks);
         };
+        let problem = format!("checksum mismatch at offsets {start} to {end}");
+        return Err(RestoreError::corrupt(&source.path, problem));
     }
     let has_trailer = source.trailer.is_some();
     if has_trailer && !skip_hash_check {
@@ -94,39 +89,24 @@ pub(super) fn verify_against_source(
             snapshot_file::digests(file, source.data_bytes, &mut |bytes| monitor.advance(bytes))
                 .map_err(|failure| RestoreError::from_failure(&source.path, failure))?;
         if digests.stored != digests.computed {
-            return Err(RestoreError::corrupt(
-                &source.path,
-                format!(
-                    "SHA-256 mismatch: found {}, expected {}",
-                    hex(&digests.computed),
-                    hex(&digests.stored)
-                ),
-            ));
+            let (found, expected) = (hex(&digests.computed), hex(&digests.stored));
+            let problem = format!("SHA-256 mismatch: found {found}, expected {expected}");
+            return Err(RestoreError::corrupt(&source.path, problem));
         }
     }
-    check_database(source, file, scratch_dir, monitor)?;
-    Ok(match (has_trailer, skip_hash_check) {
-        (true, false) => VerificationMethod::Sha256,
-        (true, true) => VerificationMethod::NotCompared,
-        (false, _) => VerificationMethod::Content,
-    })
-}
-
-fn check_database(
-    source: &RestoreSource,
-    file: &dyn ReadAt,
-    scratch_dir: &Path,
-    monitor: &dyn ProgressMonitor,
-) -> Result<(), RestoreError> {
     let data = FilePrefix::new(file, source.data_bytes);
     let origin = match source.trailer {
         Some(_) => FileOrigin::Snapshot,
         None => FileOrigin::Database,
     };
-    match first_database_error(&data, origin, &source.path, scratch_dir, monitor)? {
-        Some(first) => Err(RestoreError::corrupt(&source.path, first)),
-        None => Ok(()),
+    if let Some(first) = first_database_error(&data, origin, &source.path, scratch_dir, monitor)? {
+        return Err(RestoreError::corrupt(&source.path, first));
     }
+    Ok(match (has_trailer, skip_hash_check) {
+        (true, false) => VerificationMethod::Sha256,
+        (true, true) => VerificationMethod::NotCompared,
+        (false, _) => VerificationMethod::Content,
+    })
 }
 
 /// Checks all pages and records of a database, and returns the first error.

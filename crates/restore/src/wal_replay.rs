@@ -8,12 +8,11 @@
 //! That data directory has a second member that never starts. Without quorum, etcd applies the
 //! committed entries but adds none, not even lease expirations, so the replay is deterministic.
 
-use super::database::{rewrite_pages, write_rewritten_pages};
+use super::database::{read_database_info, rewrite_pages, write_rewritten_pages};
 use super::error::RestoreError;
 use super::source::RestoreSource;
 use crate::copy_database::clone_or_copy;
 use crate::data_dir_lock::{DB_FILE, SNAP_DIR};
-use crate::database_facts::read_database_info;
 use crate::etcd_log::FailureCauseFinder;
 use crate::wal_files::WAL_DIR;
 use disk::durable_file;
@@ -53,18 +52,11 @@ pub(super) fn replay(
 
     // Every rewrite clears NOSPACE alarms, which removes the end marker.
     let file = RegularFile::open(&db)?;
-    let rewritten = rewrite_pages(
-        &db,
-        &file,
-        &read_database_info(&file, &db)?,
-        &ClusterChanges::default(),
-    )?;
+    let facts = read_database_info(&file, &db)?;
+    let rewritten = rewrite_pages(&db, &file, &facts, &ClusterChanges::default())?;
     let file = std::fs::OpenOptions::new().write(true).open(&db);
-    write_rewritten_pages(
-        &file.map_err(RestoreError::io("open", &db))?,
-        &db,
-        &rewritten,
-    )?;
+    let file = file.map_err(RestoreError::io("open", &db))?;
+    write_rewritten_pages(&file, &db, &rewritten)?;
     Ok(db)
 }
 
@@ -78,15 +70,11 @@ fn write_snap_dir(
     durable_file::create_dir_all(&dir).map_err(RestoreError::io("create", &dir))?;
     let placed = clone_or_copy(source, &db, monitor)?;
     let copy = RegularFile::open(&db)?;
-    let damaged = |error: &dyn ToString| RestoreError::corrupt(&source.path, error.to_string());
-    let bolt = BoltFile::open(&copy).map_err(|error| damaged(&error))?;
-    let mut rewrite = BoltRewrite::new(&bolt).map_err(|error| damaged(&error))?;
+    let bolt = BoltFile::open(&copy).map_err(RestoreError::corrupt_in(&source.path))?;
+    let mut rewrite = BoltRewrite::new(&bolt).map_err(RestoreError::corrupt_in(&source.path))?;
     let rewritten = prepare_replay(&mut rewrite, members).and_then(|()| rewrite.finish());
-    write_rewritten_pages(
-        &placed.file,
-        &db,
-        &rewritten.map_err(|error| damaged(&error))?,
-    )?;
+    let rewritten = rewritten.map_err(RestoreError::corrupt_in(&source.path))?;
+    write_rewritten_pages(&placed.file, &db, &rewritten)?;
     let (name, bytes) = snapshot_file(members);
     let path = dir.join(name);
     durable_file::write(&path, &bytes).map_err(RestoreError::io("write", &path))
@@ -109,7 +97,7 @@ fn write_wal(
             written = durable_file::append(&mut file, &wal.take());
         }
     });
-    read.map_err(|error| not_replayed(error.to_string()))?;
+    read.map_err(RestoreError::not_replayed)?;
     wal.request(&no_space_alarm_request(own_id));
     wal.commit();
     written
@@ -126,10 +114,6 @@ fn has_end_marker(db: &Path, own_id: u64) -> bool {
         has_alarm(&BoltRewrite::new(&bolt).ok()?, own_id).ok()
     };
     read() == Some(true)
-}
-
-fn not_replayed(problem: String) -> RestoreError {
-    RestoreError::NotReplayed { problem }
 }
 
 /// Runs etcd in its own network namespace, and kills it once `is_done` returns true.
@@ -158,7 +142,7 @@ fn run_etcd_until(
         .stdout(Stdio::null())
         .stderr(Stdio::piped())
         .spawn()
-        .map_err(|error| not_replayed(format!("cannot start unshare: {error}")))?;
+        .map_err(|error| RestoreError::not_replayed(format!("cannot start unshare: {error}")))?;
     let mut child = KillOnDrop(child);
     let log = child.0.stderr.take().map(BufReader::new);
     let reader = std::thread::spawn(move || {
@@ -179,11 +163,11 @@ fn run_etcd_until(
         if let Ok(Some(status)) = child.0.try_wait() {
             let cause = reader.join().ok().flatten();
             let cause = cause.unwrap_or_else(|| status.to_string());
-            return Err(not_replayed(format!("etcd exited: {cause}")));
+            return Err(RestoreError::not_replayed(format!("etcd exited: {cause}")));
         }
         if Instant::now() > deadline {
             let seconds = REPLAY_TIMEOUT.as_secs();
-            return Err(not_replayed(format!(
+            return Err(RestoreError::not_replayed(format!(
                 "etcd did not finish within {seconds}s"
             )));
         }

@@ -2,7 +2,7 @@
 
 use super::database::{rewrite_pages, write_rewritten_pages};
 use super::error::RestoreError;
-use super::plan::free_bytes;
+use super::plan::ensure_space;
 use super::settings::RevisionSources;
 use super::source::RestoreSource;
 use crate::copy_database::clone_or_copy;
@@ -65,14 +65,7 @@ pub fn write_standalone_snapshot(
     if entries.is_ok_and(|entries| entries.iter().any(|entry| entry.backup().is_some())) {
         return Err(RestoreError::InRepository { path: dir.into() });
     }
-    let (free_bytes, needed_bytes) = (free_bytes(dir)?, source.file.size_bytes());
-    if free_bytes < needed_bytes {
-        return Err(RestoreError::InsufficientSpace {
-            path: dir.into(),
-            free_bytes,
-            needed_bytes,
-        });
-    }
+    ensure_space(dir, source.file.size_bytes())?;
     let facts = source.facts()?;
     let target = choose_bump_target(bump, &facts, witnesses, now)?;
     let revision = target
@@ -91,7 +84,7 @@ pub fn write_standalone_snapshot(
     let partial = Path::new(&name);
     // A killed process may have left a partial file.
     let _ = durable_file::remove_file(partial);
-    let made = || {
+    let made = || -> Result<_, RestoreError> {
         let placed = clone_or_copy(source, partial, monitor)?;
         let copied = placed.open_reader(source, partial)?;
         let file = &placed.file;
@@ -126,13 +119,10 @@ pub fn write_standalone_snapshot(
             size_bytes: rewritten.new_bytes + digest.len() as u64,
         })
     };
-    match made() {
-        Ok(made) => Ok((made, target)),
-        Err(error) => {
-            let _ = durable_file::remove_file(partial);
-            Err(error)
-        }
-    }
+    let made = made().inspect_err(|_| {
+        let _ = durable_file::remove_file(partial);
+    });
+    Ok((made?, target))
 }
 
 /// A snapshot file that is removed on drop.

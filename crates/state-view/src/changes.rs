@@ -137,17 +137,15 @@ impl ChangeHistory {
     /// Returns the periods in which changes are missing or a new incarnation began.
     #[must_use]
     pub fn gaps(&self) -> Vec<HistoryGap> {
-        let names = |part: &'_ LogSpan| part.history.segments().to_vec();
         let within = self.parts.iter().flat_map(|part| {
-            let names = names(part);
+            let names = part.history.segments();
             let follow = names.iter().zip(names.iter().skip(1));
             let gaps = follow.filter(|(one, next)| !one.is_followed_by(next));
-            let gaps = gaps.map(|(one, next)| HistoryGap {
+            gaps.map(|(one, next)| HistoryGap {
                 from: one.until,
                 to: next.since,
                 ended: None,
-            });
-            gaps.collect::<Vec<_>>()
+            })
         });
         let follow = self.parts.iter().zip(self.parts.iter().skip(1));
         let between = follow.filter_map(|(part, next)| {
@@ -176,13 +174,15 @@ impl ChangeHistory {
             if ended < since || began > until {
                 continue;
             }
-            let to = match until < ended {
-                true => self.revision_at(part, until, prefix)?,
-                false => i64::MAX,
+            let to = if until < ended {
+                self.revision_at(part, until, prefix)?
+            } else {
+                i64::MAX
             };
-            let after = match since > began {
-                true => self.revision_at(part, since, prefix)?,
-                false => 0,
+            let after = if since > began {
+                self.revision_at(part, since, prefix)?
+            } else {
+                0
             };
             let mut begun_with = self.inherited_changes(index, prefix)?;
             let mut failure = Ok(());

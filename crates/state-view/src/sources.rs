@@ -33,17 +33,10 @@ pub enum KeyScope<'a> {
 }
 
 impl KeyScope<'_> {
-    pub(super) fn key_as_prefixes(&self) -> Vec<Vec<u8>> {
+    pub(super) fn prefixes(&self) -> Vec<Vec<u8>> {
         match self {
             KeyScope::Key(key) => vec![key.to_vec()],
-            KeyScope::Prefixes(_) => Vec::new(),
-        }
-    }
-
-    pub(super) fn prefixes<'p>(&'p self, key: &'p [Vec<u8>]) -> &'p [Vec<u8>] {
-        match self {
-            KeyScope::Key(_) => key,
-            KeyScope::Prefixes(prefixes) => prefixes,
+            KeyScope::Prefixes(prefixes) => prefixes.to_vec(),
         }
     }
 }
@@ -68,8 +61,7 @@ pub(super) fn resolve_point(
     match when {
         RequestedPoint::Newest => Ok((newest, None)),
         RequestedPoint::Time(time) => {
-            let key = about.key_as_prefixes();
-            match timeline.at_time(time, about.prefixes(&key))? {
+            match timeline.at_time(time, &about.prefixes())? {
                 // Use the newest state. Commands warn separately if the log is behind.
                 TimeLookup::Is(moment) | TimeLookup::After(moment, UnknownStateReason::NotYet) => {
                     Ok((moment, None))
@@ -113,10 +105,7 @@ pub(super) fn choose_sources(
         let (low, high) = backup.revision_range(revision);
         low == high || logged.iter().any(|names| covered_until(names, low) >= high)
     };
-    let of_life = || {
-        let backups = timeline.backups().iter();
-        backups.filter(|backup| backup.life == moment.life)
-    };
+    let of_life = || timeline.backups_in(moment.life);
     let later = || of_life().filter(|backup| backup.revision >= revision);
     let newest = match about {
         KeyScope::Key(_) => later().filter(is_whole).max_by_key(|backup| backup.at),

@@ -16,7 +16,6 @@ use repository::change_log::taken_at;
 use repository::directory::Repository;
 use repository::timeline::{IncarnationSpan, Timeline, UnknownStateReason};
 use restore::RestoreSource;
-use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::ops::ControlFlow;
@@ -176,13 +175,9 @@ impl StateView {
         let StateSources { backup, segments } =
             sources.ok_or(StateViewError::NoBackup { at: moment.at })?;
         let history = timeline.load_history(&segments);
-        let key = about.key_as_prefixes();
         let (mut revision, mut at) = (moment.revision, moment.at);
-        let mut missing = find_missing_changes(
-            &history,
-            backup.revision_range(revision),
-            about.prefixes(&key),
-        );
+        let range = backup.revision_range(revision);
+        let mut missing = find_missing_changes(&history, range, &about.prefixes());
         if backup.revision < revision && missing.has_nothing {
             // The backup has the last known state.
             (revision, at) = (backup.revision, backup.at);
@@ -263,7 +258,7 @@ impl StateView {
             BoltFile::open(&database).map_err(|error| self.snapshot_error()(error.into()))?;
         let records = RecordsByRevision::new(&bolt, MAX_RECORD_BYTES as u64);
         let nothing = ReplayOutcome::default();
-        let merge = RefCell::new(KeyMerger {
+        let mut merge = KeyMerger {
             keys: LiveKeys::new(&keys, &nothing),
             next: None,
             records: records.map_err(self.snapshot_error())?,
@@ -272,11 +267,8 @@ impl StateView {
             unsure: StateUncertainty::default(),
             each,
             is_ended: false,
-        });
-        merge
-            .borrow_mut()
-            .advance()
-            .map_err(self.snapshot_error())?;
+        };
+        merge.advance().map_err(self.snapshot_error())?;
         let mut problem = None;
         for prefix in prefixes {
             self.history
@@ -284,7 +276,7 @@ impl StateView {
                     if !is_wanted(key) {
                         return ControlFlow::Continue(());
                     }
-                    match merge.borrow_mut().merge_log_key(key, state.into()) {
+                    match merge.merge_log_key(key, state.into()) {
                         Ok(flow) => flow,
                         Err(error) => {
                             problem = Some(error);
@@ -296,7 +288,6 @@ impl StateView {
         if let Some(problem) = problem {
             return Err(self.snapshot_error()(problem));
         }
-        let mut merge = merge.into_inner();
         merge.finish().map_err(self.snapshot_error())?;
         merge.unsure.missing.clone_from(&self.missing);
         Ok(merge.unsure)
@@ -429,9 +420,10 @@ impl KeyMerger<'_, '_, '_> {
             LogLookup::Absent if is_in_backup => self.advance()?,
             LogLookup::Absent => {}
         }
-        Ok(match self.is_ended {
-            true => ControlFlow::Break(()),
-            false => ControlFlow::Continue(()),
+        Ok(if self.is_ended {
+            ControlFlow::Break(())
+        } else {
+            ControlFlow::Continue(())
         })
     }
 
@@ -440,9 +432,10 @@ impl KeyMerger<'_, '_, '_> {
         if let Some(next) = self.next.take()
             && !self.is_ended
         {
-            let stored = match next.mod_revision.main <= self.revision {
-                true => self.records.get(next.mod_revision)?,
-                false => None,
+            let stored = if next.mod_revision.main <= self.revision {
+                self.records.get(next.mod_revision)?
+            } else {
+                None
             };
             match stored {
                 Some(stored) => self.is_ended = emit_record(&stored, self.each).is_break(),

@@ -29,7 +29,7 @@ use etcd_file::ReadAt;
 use etcd_file::bolt::BoltFile;
 use etcd_file::new_cluster::DatabaseInfo;
 use policy::metadata::{Level, SnapshotSource};
-use restore::database_facts::read_database_info;
+use restore::database::read_database_info;
 use ring::digest::{Context, SHA256};
 use std::io;
 use std::ops::ControlFlow;

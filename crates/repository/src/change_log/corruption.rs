@@ -3,13 +3,13 @@
 //! A segment is deleted only if it is still unreadable much later, so transient disk failures lose
 //! nothing.
 
+use super::directory::segment_open_error;
 use super::error::ChangeLogError;
 use super::events::ChangeLogEvent;
 use super::writer::ChangeLogWriter;
 use change_log::{Segment, SegmentError, SegmentName};
 use disk::direct_read::UncachedFile;
 use disk::durable_file;
-use disk::regular_file::FileOpenError;
 use etcd_file::ReadAt;
 use jiff::{SignedDuration, Timestamp};
 use rustix::io::Errno;
@@ -79,7 +79,7 @@ impl ChangeLogWriter {
             Ok(segment) => Ok(Some(segment)),
             Err(ChangeLogError::Segment { source, .. }) => match self.quarantine(name, source) {
                 Err(error @ ChangeLogError::Segment { .. }) => Err(error),
-                // If it cannot be renamed, `tidy` reports that.
+                // If it cannot be renamed, `maintain` reports that.
                 _ => Ok(None),
             },
             Err(error) => Err(error),
@@ -95,10 +95,7 @@ impl ChangeLogWriter {
     ) -> Result<(), ChangeLogError> {
         let segment = name.to_string();
         if !self.is_corruption(name, &problem) {
-            return Err(ChangeLogError::Segment {
-                name: segment,
-                source: problem,
-            });
+            return Err(ChangeLogError::segment(name, problem));
         }
         let path = self.path(&segment);
         let aside = self.path(&format!(
@@ -184,19 +181,13 @@ impl ChangeLogWriter {
                 self.log.report(ChangeLogEvent::Lost { segment, problem });
                 Ok(())
             }
-            Err(source) => Err(ChangeLogError::Segment {
-                name: segment,
-                source,
-            }),
+            Err(source) => Err(ChangeLogError::segment(name, source)),
         }
     }
 
     /// Reads a whole segment, bypassing the page cache.
     fn read_all(&self, path: &Path, name: &SegmentName) -> Result<(), SegmentError> {
-        let file = UncachedFile::open(path).map_err(|error| match error {
-            FileOpenError::Open { source, .. } => source,
-            error => io::Error::other(error),
-        })?;
+        let file = UncachedFile::open(path).map_err(segment_open_error)?;
         let segment = Segment::open(name, Box::new(file))?;
         let mut records = segment.records(b"")?;
         while let Some(record) = records.current() {

@@ -39,6 +39,13 @@ pub struct ChangeLogCoverage {
     pub bytes: u64,
 }
 
+pub(super) fn segment_open_error(error: FileOpenError) -> SegmentError {
+    SegmentError::Read(match error {
+        FileOpenError::Open { source, .. } => source,
+        error => io::Error::other(error),
+    })
+}
+
 impl ChangeLog {
     #[must_use]
     pub fn for_repository(repository: &Repository) -> Self {
@@ -131,26 +138,15 @@ impl ChangeLog {
 
     pub fn segment(&self, name: &SegmentName) -> Result<Segment<'static>, ChangeLogError> {
         let path = self.dir.join(name.to_string());
-        let opened = RegularFile::open(&path).map_err(|error| {
-            SegmentError::Read(match error {
-                FileOpenError::Open { source, .. } => source,
-                error => io::Error::other(error),
-            })
-        });
+        let opened = RegularFile::open(&path).map_err(segment_open_error);
         let segment = opened.and_then(|opened| Segment::open(name, Box::new(opened)));
-        segment.map_err(|source| ChangeLogError::Segment {
-            name: name.to_string(),
-            source,
-        })
+        segment.map_err(|source| ChangeLogError::segment(name, source))
     }
 
     /// Verifies all checksums of a segment.
     pub fn verify(&self, name: &SegmentName) -> Result<(), ChangeLogError> {
         let verified = self.segment(name)?.verify();
-        verified.map_err(|source| ChangeLogError::Segment {
-            name: name.to_string(),
-            source,
-        })
+        verified.map_err(|source| ChangeLogError::segment(name, source))
     }
 
     pub fn find_incarnation(&self, number: u64) -> Result<Option<IncarnationId>, ChangeLogError> {

@@ -1,6 +1,6 @@
 //! Defines the errors of reading and writing the change log.
 
-use change_log::{Discontinuity, IngestError, SegmentError};
+use change_log::{Discontinuity, IngestError, SegmentError, SegmentName};
 use disk::DiskHangError;
 use etcd_client::MemberError;
 use etcd_client::watch::WatchError;
@@ -105,6 +105,11 @@ impl ChangeLogError {
     #[must_use]
     pub fn is_refused_connection(&self) -> bool {
         matches!(self, ChangeLogError::Watch(WatchError::Member(error)) if error.is_refused_connection())
+    }
+
+    pub(super) fn segment(name: &SegmentName, source: SegmentError) -> Self {
+        let name = name.to_string();
+        ChangeLogError::Segment { name, source }
     }
 
     pub fn io(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self + use<> {

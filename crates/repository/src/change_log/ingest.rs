@@ -24,11 +24,7 @@ const PAUSE_BETWEEN_MERGES: Duration = Duration::from_millis(500);
 /// Returns when a backup's snapshot was taken.
 #[must_use]
 pub fn taken_at(record: &BackupMetadata) -> Timestamp {
-    let asked_ms = record
-        .took_ms
-        .get(PRE_SNAPSHOT_STEP)
-        .copied()
-        .unwrap_or_default();
+    let asked_ms = *record.took_ms.get(PRE_SNAPSHOT_STEP).unwrap_or(&0);
     let asked = SignedDuration::from_millis(i64::try_from(asked_ms).unwrap_or_default());
     record
         .started_at

@@ -41,7 +41,7 @@ impl ChangeLogWriter {
         stuck.into_result()
     }
 
-    /// Like `tidy`, but with at most one merge. Returns whether there may be more to merge.
+    /// Like `maintain`, but with at most one merge. Returns whether there may be more to merge.
     pub(super) fn maintain_once(&self, stuck: &mut StuckSegments) -> Result<bool, ChangeLogError> {
         self.recheck_quarantined(stuck)?;
         let (mut stored, replaced) = split_off_replaced(self.log.list_all_segments()?);

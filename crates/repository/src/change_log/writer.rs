@@ -92,19 +92,6 @@ impl IngestSummary {
     }
 }
 
-/// Treats key index errors during a rebuild as I/O errors, since no existing index is read then.
-fn map_index_build_error(
-    error: IngestError,
-    failed: impl FnOnce(io::Error) -> ChangeLogError,
-) -> ChangeLogError {
-    match error {
-        IngestError::Places(KeyIndexError::Read(error) | KeyIndexError::Write(error)) => {
-            failed(error)
-        }
-        error => error.into(),
-    }
-}
-
 /// A byte budget shared by new files.
 pub(super) struct WriteAllowance {
     max_bytes: u64,
@@ -189,11 +176,8 @@ impl ChangeLogWriter {
         let dir = self.log.dir();
         let entries = std::fs::read_dir(dir).map_err(ChangeLogError::io("list", dir))?;
         for entry in entries.flatten() {
-            if entry
-                .file_name()
-                .as_encoded_bytes()
-                .starts_with(TEMP_PREFIX.as_bytes())
-            {
+            let name = entry.file_name();
+            if name.as_encoded_bytes().starts_with(TEMP_PREFIX.as_bytes()) {
                 self.remove(&entry.path())?;
             }
         }
@@ -246,12 +230,7 @@ impl ChangeLogWriter {
         &self,
         fits: impl Fn(&KeyIndex<'_>) -> bool,
     ) -> Option<KeyIndex<'static>> {
-        let places = KeyIndex::open(
-            self.table(KEY_INDEX_FILE).ok()?,
-            self.table(RECENT_KEY_INDEX_FILE).ok(),
-        )
-        .ok()?;
-        fits(&places).then_some(places)
+        self.log.key_index().filter(fits)
     }
 
     /// Builds the key index in one pass over a snapshot.
@@ -276,7 +255,13 @@ impl ChangeLogWriter {
             &mut |bytes| self.monitor.advance(bytes),
             &mut file,
         );
-        let built = built.map_err(|error| map_index_build_error(error, failed()));
+        // No existing index is read during a rebuild, so key index errors are I/O errors.
+        let built = built.map_err(|error| match error {
+            IngestError::Places(KeyIndexError::Read(error) | KeyIndexError::Write(error)) => {
+                failed()(error)
+            }
+            error => error.into(),
+        });
         let written = built.and_then(|()| file.flush().map_err(failed()));
         written.map_err(|error| self.classify_error(error, &allowance))?;
         self.persist(&path, KEY_INDEX_FILE).map_err(failed())?;
@@ -482,12 +467,13 @@ impl ChangeLogWriter {
         let failed = || ChangeLogError::io("write", &self.path(name));
         let (path, file) = self.create(name, &allowance).map_err(failed())?;
         let mut file = BufWriter::with_capacity(1 << 16, file);
-        let written = match places.needs_rewrite() {
-            true => places.write_all(&mut file).map_err(|error| match error {
+        let written = if places.needs_rewrite() {
+            places.write_all(&mut file).map_err(|error| match error {
                 KeyIndexError::Write(error) => failed()(error),
                 error => IngestError::from(error).into(),
-            }),
-            false => places.write_recent(&mut file).map_err(failed()),
+            })
+        } else {
+            places.write_recent(&mut file).map_err(failed())
         };
         let written = written.and_then(|()| file.flush().map_err(failed()));
         written.map_err(|error| self.classify_error(error, &allowance))?;

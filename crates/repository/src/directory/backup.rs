@@ -26,9 +26,9 @@ impl StoredBackup {
     /// published. Does not check the other files.
     pub fn read(dir: &Path, name: &str) -> Result<Self, BackupFileError> {
         let json = read_small(&dir.join(METADATA_FILE), MAX_METADATA_BYTES)
-            .map_err(|error| BackupFileError(format!("{METADATA_FILE}: {error}")))?;
-        let record = BackupMetadata::from_json(&json)
-            .map_err(|error| BackupFileError(format!("{METADATA_FILE}: {error}")))?;
+            .map_err(BackupFileError::in_file(METADATA_FILE))?;
+        let record =
+            BackupMetadata::from_json(&json).map_err(BackupFileError::in_file(METADATA_FILE))?;
         if !is_valid_origin(&record.origin) {
             return Err(BackupFileError(format!(
                 "{METADATA_FILE}: origin {:?} is not a valid name for a Backup resource",
@@ -88,18 +88,11 @@ impl StoredBackup {
     /// Reads and verifies `blocks.b3`.
     pub fn block_hashes(&self) -> Result<Vec<u8>, BackupFileError> {
         let snapshot_bytes = self.record.snapshot.file_bytes().unwrap_or_default();
-        let hashes = read_small(
-            &self.path(block_hashes::FILE),
-            block_hashes::max_bytes(snapshot_bytes),
-        )
-        .map_err(|error| BackupFileError(format!("{}: {error}", block_hashes::FILE)))?;
-        if self.record.sha256.get(block_hashes::FILE)
-            != Some(&hex(digest(&SHA256, &hashes).as_ref()))
-        {
-            return Err(BackupFileError(format!(
-                "{} is corrupt",
-                block_hashes::FILE
-            )));
+        let (file, max_bytes) = (block_hashes::FILE, block_hashes::max_bytes(snapshot_bytes));
+        let hashes =
+            read_small(&self.path(file), max_bytes).map_err(BackupFileError::in_file(file))?;
+        if self.record.sha256.get(file) != Some(&hex(digest(&SHA256, &hashes).as_ref())) {
+            return Err(BackupFileError(format!("{file} is corrupt")));
         }
         BlockHashes::parse(&hashes)?;
         Ok(hashes)

@@ -14,22 +14,12 @@ use std::sync::mpsc;
 pub const BLOCK_BYTES: usize = 64 * 1024;
 
 /// Hashes a stream block by block.
+#[derive(Default)]
 pub struct BlockHasher {
     block: blake3::Hasher,
     block_bytes: usize,
     total_bytes: u64,
     hashes: Vec<u8>,
-}
-
-impl Default for BlockHasher {
-    fn default() -> Self {
-        BlockHasher {
-            block: blake3::Hasher::new(),
-            block_bytes: 0,
-            total_bytes: 0,
-            hashes: Vec::new(),
-        }
-    }
 }
 
 impl BlockHasher {
@@ -148,6 +138,10 @@ impl<'h> BlockHashes<'h> {
     }
 }
 
+pub(crate) fn describe_mismatch(Range { start, end }: &Range<u64>) -> String {
+    format!("snapshot checksum mismatch at offsets {start} to {end}")
+}
+
 /// Returns the byte ranges of up to `at_most` corrupt or unreadable blocks. Fails if `hashes` is
 /// malformed. `progress` receives the number of bytes read, and can end the check early.
 pub fn find_corrupt_blocks(
@@ -163,7 +157,7 @@ pub fn find_corrupt_blocks(
     ))
 }
 
-/// Like [`damaged`], but only for the given blocks.
+/// Like [`find_corrupt_blocks`], but only for the given blocks.
 pub fn find_corrupt_blocks_in(
     blocks: Range<usize>,
     snapshot: &dyn ReadAt,

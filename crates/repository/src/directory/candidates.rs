@@ -21,13 +21,8 @@ impl Repository {
         entries: &[RepositoryEntry],
         progress: &dyn Fn(),
     ) -> Vec<BackupCandidate> {
-        self.with_incarnations(
-            entries
-                .iter()
-                .filter_map(RepositoryEntry::candidate)
-                .collect(),
-            progress,
-        )
+        let candidates = entries.iter().filter_map(RepositoryEntry::candidate);
+        self.with_incarnations(candidates.collect(), progress)
     }
 
     /// Like [`candidates`](Self::candidates), but imported backups are ordered before the newest
@@ -59,10 +54,7 @@ impl Repository {
     ) -> Vec<BackupCandidate> {
         assign_incarnations(&mut candidates, &|one, other| {
             progress();
-            let (one, other) = (
-                self.snapshot_path(&one.name),
-                self.snapshot_path(&other.name),
-            );
+            let [one, other] = [one, other].map(|backup| self.snapshot_path(&backup.name));
             compare_snapshots(&one, &other, &|_| ())
         });
         candidates

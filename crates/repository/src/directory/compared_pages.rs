@@ -2,7 +2,7 @@
 //! Disk corruption would otherwise look like a different incarnation.
 
 use super::backup::StoredBackup;
-use crate::directory::block_hashes::{BLOCK_BYTES, BlockHashes};
+use crate::directory::block_hashes::{BLOCK_BYTES, BlockHashes, describe_mismatch};
 use disk::regular_file::RegularFile;
 use etcd_file::ReadAt;
 use rustix::fs::Advice;
@@ -38,10 +38,7 @@ impl ComparedSnapshot {
         };
         let read = self.read.borrow();
         let place = hashes.byte_range(read.range(..hashes.len()).copied().find(is_damaged)?);
-        Some(format!(
-            "snapshot checksum mismatch at offsets {} to {}",
-            place.start, place.end
-        ))
+        Some(describe_mismatch(&place))
     }
 
     /// Evicts the file from the page cache, which etcd needs.

@@ -107,15 +107,10 @@ impl DiskUsage {
                 }
                 let end = range.end.min(next.end);
                 let before = next.holders;
-                let both = match with.get(&before) {
-                    Some(both) => *both,
-                    None => {
-                        let known = self.holders.get(before as usize).cloned();
-                        let both = self.holders_with(known.unwrap_or_default(), entry);
-                        with.insert(before, both);
-                        both
-                    }
-                };
+                let both = *with.entry(before).or_insert_with(|| {
+                    let known = self.holders.get(before as usize).cloned();
+                    self.holders_with(known.unwrap_or_default(), entry)
+                });
                 parts.push(at, end, both, is_shared || next.is_shared);
                 next.start = end;
                 at = end;

@@ -137,12 +137,9 @@ pub fn candidate_from_metadata(name: &str, record: &BackupMetadata) -> BackupCan
 /// Returns the disk usage of a file, or of the files in a directory.
 pub(super) fn disk_bytes(path: &Path) -> u64 {
     const SECTOR_BYTES: u64 = 512;
-    let own =
-        std::fs::symlink_metadata(path).map_or(0, |metadata| metadata.blocks() * SECTOR_BYTES);
     let files = std::fs::read_dir(path).into_iter().flatten().flatten();
-    files.fold(own, |sum, file| {
-        sum + file
-            .metadata()
-            .map_or(0, |metadata| metadata.blocks() * SECTOR_BYTES)
-    })
+    let all = files
+        .map(|file| file.metadata())
+        .chain([path.symlink_metadata()]);
+    all.flatten().map(|one| one.blocks() * SECTOR_BYTES).sum()
 }

@@ -8,6 +8,12 @@ use std::path::{Path, PathBuf};
 #[error("{0}")]
 pub struct BackupFileError(pub(crate) String);
 
+impl BackupFileError {
+    pub(crate) fn in_file<E: std::fmt::Display>(file: &str) -> impl FnOnce(E) -> Self {
+        move |error| BackupFileError(format!("{file}: {error}"))
+    }
+}
+
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RepositoryError {

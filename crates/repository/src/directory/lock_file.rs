@@ -28,11 +28,7 @@ pub(crate) fn is_locked(path: &Path) -> Result<bool, RepositoryError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
         Err(error) => return Err(RepositoryError::io("open", path)(error)),
     };
-    Ok(!try_lock(
-        &file,
-        FlockOperation::NonBlockingLockShared,
-        path,
-    )?)
+    try_lock(&file, FlockOperation::NonBlockingLockShared, path).map(|is_free| !is_free)
 }
 
 /// Opens any existing file for locking, without following a symlink or blocking on a pipe.

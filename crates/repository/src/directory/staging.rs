@@ -60,7 +60,6 @@ impl StagingDir {
         self.lock.is_some()
     }
 
-    /// Returns the backup's name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name

@@ -206,7 +206,7 @@ impl DailySummary {
                 add(&mut self.more_events, 1);
             } else {
                 // Only a corrupt file has strings this long.
-                self = self.counts_only();
+                self.drop_details();
                 return self.json(start);
             }
             line = self.json(start);
@@ -225,15 +225,13 @@ impl DailySummary {
         encode_line(&line)
     }
 
-    fn counts_only(self) -> DailySummary {
-        let mut day = self;
-        day.backups.last = None;
-        day.failures.last = None;
-        day.failures.reasons.clear();
-        day.copies.last = None;
-        day.copies.last_failure = None;
-        day.other.clear();
-        day
+    fn drop_details(&mut self) {
+        self.backups.last = None;
+        self.failures.last = None;
+        self.failures.reasons.clear();
+        self.copies.last = None;
+        self.copies.last_failure = None;
+        self.other.clear();
     }
 }
 
@@ -246,11 +244,8 @@ struct TaggedSummary<'d> {
 
 impl FailureTotals {
     fn add_reason(&mut self, reason: String, count: u64) {
-        let is_known = self.reasons.contains_key(&reason);
-        let reason = match is_known || self.reasons.len() < MAX_REASONS {
-            true => reason,
-            false => OTHER_REASON.into(),
-        };
+        let fits = self.reasons.contains_key(&reason) || self.reasons.len() < MAX_REASONS;
+        let reason = if fits { reason } else { OTHER_REASON.into() };
         add(self.reasons.entry(reason).or_default(), count);
     }
 }

@@ -32,7 +32,6 @@ pub struct Timestamped<T> {
 pub enum LogbookEvent {
     /// A verified backup was taken.
     Backup(BackupEvent),
-    /// A backup run failed.
     Failure(FailureEvent),
     /// A backup was uploaded.
     Copy(UploadEvent),
@@ -44,7 +43,6 @@ pub enum LogbookEvent {
     Life(NewIncarnation),
     /// Data was restored on this node, or a restore was undone.
     Restore(RestoreEvent),
-    /// A software version changed.
     Version(VersionChangeEvent),
 }
 
@@ -149,25 +147,14 @@ impl BackupEvent {
     /// Returns the versions that changed since the previous backup.
     #[must_use]
     pub fn version_changes(&self, before: &BackupEvent) -> Vec<VersionChangeEvent> {
-        let kubernetes = |backup: &BackupEvent| backup.kubernetes.clone().unwrap_or_default();
-        let all = [
-            ("etcd", before.etcd.clone(), self.etcd.clone()),
-            (
-                "etcd-lifeboat",
-                before.program.clone(),
-                self.program.clone(),
-            ),
-            ("kubernetes", kubernetes(before), kubernetes(self)),
-        ];
-        let changed = all
-            .into_iter()
-            .filter(|(_, from, to)| !from.is_empty() && !to.is_empty() && from != to);
-        changed
-            .map(|(of, from, to)| VersionChangeEvent {
-                of: of.into(),
-                from,
-                to,
-            })
+        let versions = |backup: &BackupEvent| {
+            let kubernetes = backup.kubernetes.clone().unwrap_or_default();
+            [backup.etcd.clone(), backup.program.clone(), kubernetes]
+        };
+        let names = ["etcd", "etcd-lifeboat", "kubernetes"].map(String::from);
+        let all = versions(before).into_iter().zip(versions(self)).zip(names);
+        all.filter(|((from, to), _)| !from.is_empty() && !to.is_empty() && from != to)
+            .map(|((from, to), of)| VersionChangeEvent { of, from, to })
             .collect()
     }
 }

@@ -40,7 +40,7 @@ pub struct Logbook {
 }
 
 /// Appends an event to the logbook in `root`, if that directory exists, waiting at most 30 s for
-/// the disk. Returns a warning as [`Logbook::note`] does.
+/// the disk. Returns a warning as [`Logbook::write_or_warn`] does.
 #[must_use]
 pub fn record_event(root: &Path, event: LogbookEvent) -> Option<String> {
     let root = root.to_path_buf();
@@ -88,25 +88,17 @@ impl Logbook {
         now: Timestamp,
         events: impl FnOnce(&LogbookTail) -> Vec<LogbookEvent>,
     ) -> Option<String> {
-        match self.write(now, events) {
-            Ok(()) => {
-                IS_REPORTED.store(false, Ordering::Relaxed);
-                None
-            }
-            Err(problem) => {
-                let is_new = !IS_REPORTED.swap(true, Ordering::Relaxed);
-                is_new.then(|| {
-                    format!(
-                        "cannot write to the logbook: {problem}. Backups are not affected. Until \
-                         this is fixed, logbook reports and database growth forecasts will not \
-                         include new events"
-                    )
-                })
-            }
-        }
+        let problem = self.write(now, events).err();
+        let was_reported = IS_REPORTED.swap(problem.is_some(), Ordering::Relaxed);
+        let problem = problem.filter(|_| !was_reported)?;
+        Some(format!(
+            "cannot write to the logbook: {problem}. Backups are not affected. Until this is \
+             fixed, logbook reports and database growth forecasts will not include new events"
+        ))
     }
 
-    /// Like [`Logbook::note`], but returns every error, including a failure to fold finished days.
+    /// Like [`Logbook::write_or_warn`], but returns every error, including a failure to fold
+    /// finished days.
     pub fn write(
         &self,
         now: Timestamp,
@@ -124,19 +116,13 @@ impl Logbook {
                 Err(_) => {}
             }
         }
-        let mut text = Vec::new();
-        if end.is_torn {
-            text.push(b'\n');
-        }
         let at = Timestamp::from_second(now.as_second()).unwrap_or(now);
         let events = events(&end);
-        let is_nothing = events.is_empty();
-        text.extend(
-            events
-                .into_iter()
-                .flat_map(|what| encode_line(&Timestamped { at, what })),
-        );
-        if !is_nothing {
+        if !events.is_empty() {
+            let mut text = Vec::from_iter(end.is_torn.then_some(b'\n'));
+            for what in events {
+                text.extend(encode_line(&Timestamped { at, what }));
+            }
             self.append(&text)
                 .map_err(RepositoryError::io("write", &self.path))?;
         }

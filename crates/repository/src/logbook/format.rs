@@ -2,7 +2,7 @@
 
 use super::event::{BackupEvent, DAY_KIND, LogbookEvent, Timestamped};
 use crate::logbook::daily_summary;
-use crate::logbook::daily_summary::{DailySummary, RawLogbookLine};
+use crate::logbook::daily_summary::DailySummary;
 use jiff::Timestamp;
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
@@ -92,11 +92,8 @@ fn by_day(text: &[u8], today: Date) -> BTreeMap<Date, Vec<Line<'_>>> {
 fn summarize_day(lines: &[Line<'_>]) -> DailySummary {
     let mut day = DailySummary::default();
     for line in lines {
-        let object = line.head.and_then(|_| {
-            let object: Result<RawLogbookLine, _> = serde_json::from_slice(line.text);
-            object.ok()
-        });
-        match object {
+        let parse = |_| serde_json::from_slice(line.text).ok();
+        match line.head.and_then(parse) {
             Some(object) => day.add(object),
             None => day.damaged_lines = day.damaged_lines.saturating_add(1),
         }
@@ -171,11 +168,9 @@ impl Line<'_> {
         if !self.is(LineKind::Backup) {
             return None;
         }
-        match serde_json::from_slice(self.text).ok()? {
-            Timestamped {
-                what: LogbookEvent::Backup(backup),
-                ..
-            } => Some(backup),
+        let line: Timestamped<LogbookEvent> = serde_json::from_slice(self.text).ok()?;
+        match line.what {
+            LogbookEvent::Backup(backup) => Some(backup),
             _ => None,
         }
     }

@@ -10,9 +10,7 @@ use crate::directory::{
 use disk::progress::{NoopMonitor, ProgressMonitor};
 use policy::metadata::BackupMetadata;
 use policy::retention::rules;
-use policy::retention::rules::{
-    BackupCandidate, BackupRemoval, ForgetError, RetentionLimit, select_to_forget,
-};
+use policy::retention::rules::{BackupRemoval, ForgetError, RetentionLimit, select_to_forget};
 use policy::retention::tiers::{RetentionConfig, RetentionDecision, TierCost, apply_tiers};
 
 #[derive(Debug, Default)]
@@ -43,7 +41,6 @@ pub struct Outcome {
     pub problems: Vec<String>,
 }
 
-/// The reason why a [`Request`] failed.
 #[derive(Debug, thiserror::Error)]
 pub enum PruneError {
     #[error(transparent)]
@@ -167,14 +164,10 @@ fn plan_among(
     progress: &dyn Fn(),
 ) -> Result<RetentionDecision, RepositoryError> {
     let candidates = repository.candidates(entries, progress);
-    let removals = removals(
-        repository,
-        entries,
-        &candidates,
-        keep.policy,
-        origin,
-        progress,
-    );
+    let mut together = SpaceAccumulator::default();
+    let removals = rules::select_removals(&candidates, keep.policy, origin, |names| {
+        together.used_by(repository, entries, names, progress)
+    });
     if let Some(origin) = origin
         && let space = repository.space()?
         && let cost = tiered_retention_cost(entries, origin, space)
@@ -198,12 +191,13 @@ pub fn prune_flawed(
     newest: &BackupMetadata,
 ) -> Result<PruneOutcome, RepositoryError> {
     let is_incomplete = newest.incomplete.is_some();
-    let (older_retained, reason) = match is_incomplete {
-        true => (0, "only the most recent incomplete backup is retained"),
-        false => (
+    let (older_retained, reason) = if is_incomplete {
+        (0, "only the most recent incomplete backup is retained")
+    } else {
+        (
             1,
             "only the two most recent unrestorable backups are retained",
-        ),
+        )
     };
     let mut older = repository.local_entries()?;
     older.retain(|entry| {
@@ -215,24 +209,14 @@ pub fn prune_flawed(
         })
     });
     older.sort_by_key(|entry| std::cmp::Reverse(entry.metadata().map(|record| record.sequence)));
-    let mut pruned = PruneOutcome::default();
     let removable = older.into_iter().filter(|entry| !entry.held);
-    for entry in removable.skip(older_retained) {
-        let Some(candidate) = entry.candidate() else {
-            continue;
-        };
-        match repository.remove(&entry.name) {
-            Ok(true) => pruned.removed.push(BackupRemoval {
-                name: entry.name,
-                reason: reason.into(),
-                disk_bytes: candidate.disk_bytes,
-                is_history: false,
-            }),
-            Ok(false) => {}
-            Err(error) => pruned.failed.push(error.to_string()),
-        }
-    }
-    Ok(pruned)
+    let removals = removable.skip(older_retained).map(|entry| BackupRemoval {
+        name: entry.name,
+        reason: reason.into(),
+        disk_bytes: entry.disk_bytes,
+        is_history: false,
+    });
+    Ok(remove_all(repository, removals.collect(), &|| ()))
 }
 
 /// Returns the backups to remove in order to forget the previous cluster that `name` belongs to.
@@ -270,13 +254,8 @@ pub fn planned_removals(
     policy: RetentionLimit,
     origin: Option<&str>,
 ) -> Result<Vec<BackupRemoval>, RepositoryError> {
-    Ok(plan(
-        repository,
-        RetentionConfig::without_tiers(policy),
-        origin,
-        &|| (),
-    )?
-    .removals)
+    let keep = RetentionConfig::without_tiers(policy);
+    Ok(plan(repository, keep, origin, &|| ())?.removals)
 }
 
 /// Estimates the disk cost of tiered retention from the newest backups of `origin`. `entries` must
@@ -310,20 +289,6 @@ pub fn tiered_retention_cost(
     }
 }
 
-fn removals(
-    repository: &Repository,
-    entries: &[RepositoryEntry],
-    candidates: &[BackupCandidate],
-    policy: RetentionLimit,
-    origin: Option<&str>,
-    progress: &dyn Fn(),
-) -> Vec<BackupRemoval> {
-    let mut together = SpaceAccumulator::default();
-    rules::select_removals(candidates, policy, origin, |names| {
-        together.used_by(repository, entries, names, progress)
-    })
-}
-
 /// Computes the disk usage of a growing list of backups, reading only those that were added.
 #[derive(Default)]
 struct SpaceAccumulator {
@@ -339,12 +304,7 @@ impl SpaceAccumulator {
         names: &[&str],
         progress: &dyn Fn(),
     ) -> u64 {
-        if !names
-            .iter()
-            .zip(&self.names)
-            .all(|(one, other)| one == other)
-            || self.names.len() > names.len()
-        {
+        if !self.names.iter().eq(names.iter().take(self.names.len())) {
             *self = SpaceAccumulator::default();
         }
         for name in names.iter().skip(self.names.len()) {

@@ -1,8 +1,11 @@
 //! Defines cluster incarnations, their backups, and points in time within them.
 
+use change_log::RevisionMark;
 use jiff::Timestamp;
 use policy::metadata::ClusterMetadata;
+use std::fmt;
 use std::path::PathBuf;
+use text::escape::counted;
 
 /// A state of the cluster, identified by incarnation and revision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,6 +38,13 @@ pub struct TimelineBackup {
 }
 
 impl TimelineBackup {
+    pub fn mark(&self) -> RevisionMark {
+        RevisionMark {
+            revision: self.revision,
+            at: self.at,
+        }
+    }
+
     /// Returns `revision` and the backup's revision in ascending order.
     #[must_use]
     pub fn revision_range(&self, revision: i64) -> (i64, i64) {
@@ -55,4 +65,65 @@ pub struct IncarnationSpan {
     pub keys: Option<u64>,
     /// The name of its newest backup.
     pub newest: Option<String>,
+}
+
+fn format_date(at: Timestamp) -> String {
+    at.strftime("%-d %B %Y").to_string()
+}
+
+/// Formats a number with thousands separators.
+fn format_thousands(number: u64) -> String {
+    let digits = number.to_string();
+    let mut text = String::new();
+    for (place, digit) in digits.chars().enumerate() {
+        if place > 0 && (digits.len() - place).is_multiple_of(3) {
+            text.push(',');
+        }
+        text.push(digit);
+    }
+    text
+}
+
+impl fmt::Display for IncarnationSpan {
+    /// For example "cluster created 3 May 2026, 21,874 keys, ended 12 June 2026 14:05 UTC".
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.created_at {
+            Some(created_at) => write!(f, "cluster created {}", format_date(created_at))?,
+            None => write!(f, "cluster first seen {}", format_date(self.since))?,
+        }
+        if let Some(keys) = self.keys {
+            write!(f, ", {}", counted(format_thousands(keys), "key"))?;
+        }
+        if self.is_running {
+            return write!(f, ", running");
+        }
+        let time = self.until.strftime("%H:%M UTC");
+        write!(f, ", ended {} {time}", format_date(self.until))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn display_shows_creation_key_count_and_end() {
+        let mut life = IncarnationSpan {
+            is_running: false,
+            since: "2026-06-01T00:00:00Z".parse().unwrap(),
+            until: "2026-06-12T14:05:59Z".parse().unwrap(),
+            created_at: Some("2026-05-03T10:00:00Z".parse().unwrap()),
+            keys: Some(21_874),
+            newest: None,
+        };
+        assert_eq!(
+            life.to_string(),
+            "cluster created 3 May 2026, 21,874 keys, ended 12 June 2026 14:05 UTC"
+        );
+        (life.created_at, life.keys, life.is_running) = (None, Some(1_000_000), true);
+        assert_eq!(
+            life.to_string(),
+            "cluster first seen 1 June 2026, 1,000,000 keys, running"
+        );
+    }
 }

@@ -7,10 +7,9 @@
 //!
 //! - `sources`: builds the [`Timeline`] from a repository.
 //! - `segment_links`: matches segments to the incarnations of backups.
-//! - `incarnation`, `describe`: the data types and their display.
-//! - [`at_time`], [`exact_time`]: resolve timestamps and revisions.
+//! - `incarnation`: the data types and their display.
+//! - [`time_lookup`], [`exact_time`]: resolve timestamps and revisions.
 
-mod describe;
 mod error;
 pub mod exact_time;
 mod incarnation;

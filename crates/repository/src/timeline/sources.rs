@@ -101,6 +101,11 @@ impl Timeline {
         &self.backups
     }
 
+    /// Returns the verified backups of an incarnation, oldest first.
+    pub fn backups_in(&self, life: usize) -> impl Iterator<Item = &TimelineBackup> {
+        self.backups.iter().filter(move |one| one.life == life)
+    }
+
     /// Returns the segments of an incarnation, split wherever the change log's own incarnation
     /// changes.
     pub fn incarnation_chunks(&self, life: usize) -> Vec<Vec<SegmentName>> {

@@ -2,7 +2,7 @@
 
 use super::error::TimelineError;
 use super::exact_time::last_change_until;
-use crate::timeline::incarnation::TimelinePoint;
+use crate::timeline::incarnation::{TimelineBackup, TimelinePoint};
 use crate::timeline::sources::Timeline;
 use change_log::{IncarnationId, LogHistory, RevisionMark, SegmentName};
 use jiff::{SignedDuration, Timestamp};
@@ -44,6 +44,15 @@ struct RecordedState {
 }
 
 impl RecordedState {
+    fn from_backup(backup: &TimelineBackup) -> Self {
+        RecordedState {
+            at: backup.at,
+            revision: backup.revision,
+            life: backup.life,
+            in_log: None,
+        }
+    }
+
     /// Two histories that fork after the newest backup both belong to that backup's incarnation,
     /// and only the change log can tell them apart.
     fn shares_history_with(&self, other: &RecordedState) -> bool {
@@ -74,12 +83,7 @@ impl Timeline {
             in_log: Some(name.life),
         });
         let backup = self.backups.iter().rfind(|backup| backup.at <= time);
-        let backup = backup.map(|backup| RecordedState {
-            at: backup.at,
-            revision: backup.revision,
-            life: backup.life,
-            in_log: None,
-        });
+        let backup = backup.map(RecordedState::from_backup);
         let seen = [logged, backup].into_iter().flatten();
         // A backup and a segment can have the same time, because the log is also read from backups.
         let Some(last) = seen.max_by_key(|sight| (sight.at, sight.revision)) else {
@@ -115,12 +119,7 @@ impl Timeline {
             life: *life,
             in_log: Some(name.life),
         });
-        let backups = self.backups.iter().map(|backup| RecordedState {
-            at: backup.at,
-            revision: backup.revision,
-            life: backup.life,
-            in_log: None,
-        });
+        let backups = self.backups.iter().map(RecordedState::from_backup);
         let later = logged.chain(backups).filter(|sight| sight.at > time);
         later.min_by_key(|sight| (sight.at, sight.revision))
     }
@@ -147,18 +146,15 @@ impl Timeline {
         let (mut after, mut until) = (around.after.unwrap_or(begin), around.until.unwrap_or(end));
         let between =
             |mark: &RevisionMark| (after.revision..=until.revision).contains(&mark.revision);
-        let backups = self.backups.iter().filter(|backup| backup.life == life);
-        let marks = backups.map(|backup| RevisionMark {
-            revision: backup.revision,
-            at: backup.at,
-        });
+        let marks = self.backups_in(life).map(TimelineBackup::mark);
         let (before, later): (Vec<_>, Vec<_>) =
             marks.filter(between).partition(|mark| mark.at <= time);
         after = before.into_iter().chain([after]).max().unwrap_or(after);
         until = later.into_iter().chain([until]).min().unwrap_or(until);
-        let exact = match after.revision < until.revision {
-            true => last_change_until(&history, (after.revision, until.revision), time, prefixes)?,
-            false => None,
+        let exact = if after.revision < until.revision {
+            last_change_until(&history, (after.revision, until.revision), time, prefixes)?
+        } else {
+            None
         };
         let last = exact.unwrap_or(after);
         Ok(TimelinePoint {
@@ -179,7 +175,7 @@ impl Timeline {
         let mut segments = of_life().rev();
         let segment =
             segments.find(|(name, _)| (name.after.main()..=name.to.main()).contains(&revision));
-        let backups = || self.backups.iter().filter(|backup| backup.life == life);
+        let backups = || self.backups_in(life);
         if let Some((name, _)) = segment {
             let history = LogHistory::new(vec![self.log.segment(name)?]);
             let around = history.marks_around_revision(revision);
@@ -208,7 +204,7 @@ impl Timeline {
 
     /// Returns the newest known point in time of an incarnation.
     pub fn newest_point(&self, life: usize) -> Option<TimelinePoint> {
-        let backups = self.backups.iter().filter(|backup| backup.life == life);
+        let backups = self.backups_in(life);
         let backups = backups.map(|backup| (backup.revision, backup.at));
         let segments = self.segments.iter().filter(|(_, of)| *of == life);
         let segments = segments.map(|(name, _)| (name.to.last_complete_revision(), name.until));

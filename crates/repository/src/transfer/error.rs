@@ -7,7 +7,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 use text::size::mib;
 
-/// An error while sending or receiving a backup.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TransferError {

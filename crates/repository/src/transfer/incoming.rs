@@ -5,7 +5,7 @@ use crate::directory::names::{METADATA_FILE, snapshot_file};
 use crate::directory::parse_backup_time;
 use crate::directory::{FilesystemSpace, Repository, StagingDir};
 use crate::verify::report::VerifyReport;
-use crate::verify::snapshot::{VerifyLevel, VerifyOptions, verify_new};
+use crate::verify::snapshot::verify_new;
 use disk::durable_file;
 use disk::progress::ProgressMonitor;
 use policy::metadata::BackupMetadata;
@@ -76,11 +76,7 @@ impl IncomingBackup {
         mut self,
         monitor: &dyn ProgressMonitor,
     ) -> Result<(PathBuf, VerifyReport), TransferError> {
-        let options = VerifyOptions {
-            level: VerifyLevel::Content,
-            trailer_optional: false,
-        };
-        let report = verify_new(self.staging.dir(), &options, monitor)?;
+        let report = verify_new(self.staging.dir(), monitor)?;
         let place = self.staging.final_path().to_path_buf();
         if report.ok {
             if let Some(dir) = place.parent().filter(|_| !self.staging.is_in_repository()) {
@@ -128,13 +124,9 @@ impl IncomingBackup {
         if size_bytes <= free_bytes {
             return Ok(());
         }
+        let place = self.staging.final_path();
         Err(TransferError::Short {
-            place: self
-                .staging
-                .final_path()
-                .parent()
-                .unwrap_or(self.staging.final_path())
-                .into(),
+            place: place.parent().unwrap_or(place).into(),
             file: file.into(),
             size_bytes,
             free_bytes,

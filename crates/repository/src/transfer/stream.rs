@@ -9,7 +9,7 @@ use crate::directory::parse_backup_time;
 use crate::directory::{MAX_METADATA_BYTES, Repository, RepositoryEntry, StagingDir, StoredBackup};
 use crate::directory::{UNKNOWN_REPOSITORY, describe_imported};
 use crate::transfer::incoming::IncomingBackup;
-use crate::verify::digest::HashingWriter;
+use crate::verify::checksums::HashingWriter;
 use disk::direct_read::UncachedFile;
 use disk::durable_file;
 use disk::progress::ProgressMonitor;

@@ -100,12 +100,8 @@ pub fn copy_new_backups(
             }
         }
         // Prune after each copy, so that the volume never holds more than one extra backup.
-        let pruned = prune(
-            &locked,
-            RetentionConfig::without_tiers(policy),
-            None,
-            monitor,
-        )?;
+        let keep = RetentionConfig::without_tiers(policy);
+        let pruned = prune(&locked, keep, None, monitor)?;
         let removed = pruned.removed.into_iter();
         done.removed
             .extend(removed.map(|removal| (removal.name, removal.reason)));
@@ -117,10 +113,7 @@ pub fn copy_new_backups(
             "skipped backups that were not taken by this node: {imported}"
         ));
     }
-    match problem {
-        Some(problem) => Err(problem),
-        None => Ok(done),
-    }
+    problem.map_or(Ok(done), Err)
 }
 
 fn listed<'l>(entries: &'l [RepositoryEntry]) -> Vec<ListedBackup<'l>> {

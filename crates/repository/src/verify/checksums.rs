@@ -1,4 +1,4 @@
-//! Checks a snapshot's bytes against its block hashes or its SHA-256 trailer.
+//! Checks a snapshot's bytes against its block hashes or its SHA-256 trailer, and hashes streams.
 
 use crate::directory::block_hashes;
 use crate::directory::{MAX_METADATA_BYTES, StoredBackup};
@@ -6,7 +6,9 @@ use crate::verify::report::VerifyCheck;
 use disk::regular_file::{RegularFile, read_small};
 use etcd_file::ReadAt;
 use etcd_file::snapshot_file::{self, Trailer};
-use policy::metadata::Level as RecordedLevel;
+use policy::metadata::Level;
+use ring::digest::{Context, SHA256};
+use std::io::{self, Write};
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::time::Instant;
@@ -27,7 +29,7 @@ pub(super) fn check_blocks(
     let backup = StoredBackup::read(dir, &parse_backup_name(snapshot)).ok()?;
     let hashes = backup.block_hashes().ok()?;
     let hashes = block_hashes::BlockHashes::parse(&hashes).ok()?;
-    let is_proven = backup.record.verified.contains(&RecordedLevel::Trailer);
+    let is_proven = backup.record.verified.contains(&Level::Trailer);
     let sha256 = backup.record.sha256.get(&file_name(snapshot))?;
     if !is_proven || hashes.total_bytes() != file.size_bytes() || !are_whole(&hashes) {
         return None;
@@ -94,17 +96,9 @@ pub(super) fn describe_corrupt_blocks(file: &RegularFile, dir: &Path) -> Vec<Str
     let Ok(hashes) = read_small(&dir.join(block_hashes::FILE), max_bytes) else {
         return Vec::new();
     };
-    let mut go_on = |_| std::ops::ControlFlow::Continue(());
+    let mut go_on = |_| ControlFlow::Continue(());
     match block_hashes::find_corrupt_blocks(file, &hashes, REPORTED, &mut go_on) {
-        Ok(places) => places
-            .into_iter()
-            .map(|place| {
-                format!(
-                    "snapshot checksum mismatch at offsets {} to {}",
-                    place.start, place.end
-                )
-            })
-            .collect(),
+        Ok(places) => places.iter().map(block_hashes::describe_mismatch).collect(),
         Err(problem) => vec![problem.0],
     }
 }
@@ -114,4 +108,39 @@ pub fn parse_backup_name(snapshot: &Path) -> String {
     let file = file_name(snapshot);
     let name = file.strip_prefix("snapshot_").unwrap_or(&file);
     name.strip_suffix(".db").unwrap_or(name).to_string()
+}
+
+/// A writer that hashes and counts the bytes that pass through it.
+pub struct HashingWriter<W> {
+    pub out: W,
+    digest: Context,
+    pub bytes: u64,
+}
+
+impl<W: Write> HashingWriter<W> {
+    pub fn new(out: W) -> Self {
+        HashingWriter {
+            out,
+            digest: Context::new(&SHA256),
+            bytes: 0,
+        }
+    }
+
+    /// Returns the digest so far in hex.
+    pub fn hex(&self) -> String {
+        hex(self.digest.clone().finish().as_ref())
+    }
+}
+
+impl<W: Write> Write for HashingWriter<W> {
+    fn write(&mut self, buf: &[u8]) -> io::Result<usize> {
+        let written = self.out.write(buf)?;
+        self.digest.update(buf.get(..written).unwrap_or_default());
+        self.bytes += written as u64;
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.out.flush()
+    }
 }

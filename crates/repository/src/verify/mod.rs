@@ -8,7 +8,6 @@
 
 pub mod archives;
 pub mod checksums;
-pub mod digest;
 pub mod hash_comparison;
 pub mod report;
 pub mod scrub;

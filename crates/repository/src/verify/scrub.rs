@@ -82,11 +82,8 @@ impl Scrubber {
     pub async fn due(&self, now: Timestamp) -> Result<ScrubPlan, ScrubError> {
         let repository = self.repository.clone();
         let listing = move || {
-            Ok(plan_scrub(
-                &scrubbable_backups(&repository)?,
-                &read_scrub_times(&repository),
-                now,
-            ))
+            let backups = scrubbable_backups(&repository)?;
+            Ok(plan_scrub(&backups, &read_scrub_times(&repository), now))
         };
         self.disk
             .run("reading the backup directory", listing)
@@ -316,12 +313,8 @@ fn repair(
     }
     let mut problems: Vec<_> = other.into_iter().collect();
     if let Some(first) = places.first() {
-        problems.push(format!(
-            "snapshot checksum mismatch at offsets {} to {} (total corrupt blocks: {})",
-            first.start,
-            first.end,
-            places.len()
-        ));
+        let (first, total) = (block_hashes::describe_mismatch(first), places.len());
+        problems.push(format!("{first} (total corrupt blocks: {total})"));
     }
     let problem = problems.join("; ");
     locked.set_corruption(name, Some(problem.clone()))?;

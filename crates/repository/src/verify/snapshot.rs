@@ -8,8 +8,9 @@ use crate::directory::names::METADATA_FILE;
 use crate::directory::{BackupFileError, StoredBackup};
 use crate::verify::archives::open_snapshot;
 pub(crate) use crate::verify::checksums::parse_backup_name;
-use crate::verify::checksums::{TRAILER, check_blocks, check_trailer, describe_corrupt_blocks};
-use crate::verify::digest::HashingWriter;
+use crate::verify::checksums::{
+    HashingWriter, TRAILER, check_blocks, check_trailer, describe_corrupt_blocks,
+};
 use crate::verify::hash_comparison;
 use crate::verify::hash_comparison::HashComparison;
 pub use crate::verify::report::{SnapshotDetails, VerifyCheck, VerifyReport};
@@ -86,10 +87,13 @@ pub fn verify(
 /// read from the disk, and pages and records from the page cache.
 pub(crate) fn verify_new(
     dir: &Path,
-    options: &VerifyOptions,
     monitor: &dyn ProgressMonitor,
 ) -> Result<VerifyReport, VerifyError> {
-    Ok(Verification::run(dir, options, FileAge::New, monitor)?.report())
+    let options = VerifyOptions {
+        level: VerifyLevel::Content,
+        trailer_optional: false,
+    };
+    Ok(Verification::run(dir, &options, FileAge::New, monitor)?.report())
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -225,12 +229,7 @@ impl Verification {
     async fn compare_with(&mut self, connection: &ConnectionConfig, monitor: &dyn ProgressMonitor) {
         let start = Instant::now();
         let check = match self.summary() {
-            None => VerifyCheck::new(
-                MEMBER,
-                None,
-                "skipped because the database pages are corrupt",
-                start,
-            ),
+            None => VerifyCheck::new(MEMBER, None, PAGES_CORRUPT, start),
             Some(summary) => {
                 let data = FilePrefix::new(&self.file, self.data_bytes);
                 check_member(&data, summary, connection, monitor, start).await
@@ -280,6 +279,7 @@ const FILES: &str = "files";
 const STRUCTURE: &str = "structure";
 const CONTENT: &str = "content";
 const MEMBER: &str = "member";
+const PAGES_CORRUPT: &str = "skipped because the database pages are corrupt";
 
 fn details(summary: &ContentSummary) -> SnapshotDetails {
     SnapshotDetails {
@@ -378,15 +378,13 @@ pub fn verify_additional_files(backup: &StoredBackup) -> Result<usize, BackupFil
             io::copy(&mut file, &mut hashed)?;
             Ok(hashed.hex())
         });
-        match found {
-            Ok(found) if found == *expected => unchanged += 1,
-            Ok(found) => {
-                return Err(BackupFileError(format!(
-                    "{name}: SHA-256 mismatch: found {found}, expected {expected}"
-                )));
-            }
-            Err(error) => return Err(BackupFileError(format!("{name}: {error}"))),
+        let found = found.map_err(BackupFileError::in_file(name))?;
+        if found != *expected {
+            return Err(BackupFileError(format!(
+                "{name}: SHA-256 mismatch: found {found}, expected {expected}"
+            )));
         }
+        unchanged += 1;
     }
     Ok(unchanged)
 }
@@ -397,40 +395,19 @@ fn compare_with_metadata(
     found: &SnapshotMetadata,
     check: &mut VerifyCheck,
 ) {
-    let text = |id: Option<u64>| id.map_or("none".to_string(), |id| id.to_string());
-    for (name, recorded, found) in [
-        ("hash", recorded.hash.clone(), found.hash.clone()),
-        (
-            "revision",
-            recorded.revision.to_string(),
-            found.revision.to_string(),
-        ),
-        (
-            "compact revision",
-            recorded.compact_revision.to_string(),
-            found.compact_revision.to_string(),
-        ),
-        (
-            "consistent index",
-            text(recorded.consistent_index),
-            text(found.consistent_index),
-        ),
-        (
-            "keys",
-            recorded.total_keys.to_string(),
-            found.total_keys.to_string(),
-        ),
-        (
-            "records",
-            recorded.records.to_string(),
-            found.records.to_string(),
-        ),
-        (
-            "size",
-            recorded.size_bytes.to_string(),
-            found.size_bytes.to_string(),
-        ),
-    ] {
+    let fields = |of: &SnapshotMetadata| {
+        let index = of.consistent_index.map(|index| index.to_string());
+        [
+            ("hash", of.hash.clone()),
+            ("revision", of.revision.to_string()),
+            ("compact revision", of.compact_revision.to_string()),
+            ("consistent index", index.unwrap_or("none".into())),
+            ("keys", of.total_keys.to_string()),
+            ("records", of.records.to_string()),
+            ("size", of.size_bytes.to_string()),
+        ]
+    };
+    for ((name, recorded), (_, found)) in fields(recorded).into_iter().zip(fields(found)) {
         if recorded != found {
             check.ok = Some(false);
             check.errors.push(format!(
@@ -477,21 +454,12 @@ fn check_database(
             None => String::new(),
         }
     );
-    checks.push(check_from_findings(
-        STRUCTURE,
-        &[&checked.structure],
-        sound,
-        start,
-    ));
+    let findings = [&checked.structure];
+    checks.push(check_from_findings(STRUCTURE, &findings, sound, start));
     if wants_content {
         let start = Instant::now();
         checks.push(match &checked.summary {
-            None => VerifyCheck::new(
-                CONTENT,
-                None,
-                "skipped because the database pages are corrupt",
-                start,
-            ),
+            None => VerifyCheck::new(CONTENT, None, PAGES_CORRUPT, start),
             Some(summary) => {
                 let sound = format!(
                     "{} up to revision {}, {}",
@@ -499,12 +467,8 @@ fn check_database(
                     summary.revision,
                     counted(summary.live_keys, "key")
                 );
-                let mut check = check_from_findings(
-                    CONTENT,
-                    &[&checked.content, &checked.missing],
-                    sound,
-                    start,
-                );
+                let findings = [&checked.content, &checked.missing];
+                let mut check = check_from_findings(CONTENT, &findings, sound, start);
                 if summary.live_keys == 0 {
                     check.warnings.push(NO_KEYS.into());
                 }
@@ -522,12 +486,12 @@ fn check_from_findings(
     since: Instant,
 ) -> VerifyCheck {
     let errors: u64 = findings.iter().map(|findings| findings.errors()).sum();
-    let mut check = if errors == 0 {
-        VerifyCheck::new(name, Some(true), sound, since)
+    let detail = if errors == 0 {
+        sound
     } else {
-        let detail = format!("{errors} error{}", if errors == 1 { "" } else { "s" });
-        VerifyCheck::new(name, Some(false), detail, since)
+        counted(errors, "error")
     };
+    let mut check = VerifyCheck::new(name, Some(errors == 0), detail, since);
     let texts = |severity| {
         let all = findings
             .iter()
@@ -570,20 +534,14 @@ async fn check_member(
         "at revision {} ({compacted}, member {:x})",
         summary.current_revision, theirs.member_id
     );
-    match compared {
-        HashComparison::Equal(ours) => VerifyCheck::new(
-            MEMBER,
-            Some(true),
-            format!("HashKV {ours:08x} matches {at}"),
-            start,
-        ),
+    let (ok, detail) = match compared {
+        HashComparison::Equal(ours) => (Some(true), format!("HashKV {ours:08x} matches {at}")),
         HashComparison::Differs(ours) => {
-            let detail = format!(
-                "HashKV mismatch: found {ours:08x}, expected {:08x} {at}",
-                theirs.hash
-            );
-            VerifyCheck::new(MEMBER, Some(false), detail, start)
+            let expected = theirs.hash;
+            let detail = format!("HashKV mismatch: found {ours:08x}, expected {expected:08x} {at}");
+            (Some(false), detail)
         }
-        HashComparison::Impossible(problem) => VerifyCheck::new(MEMBER, None, problem, start),
-    }
+        HashComparison::Impossible(problem) => (None, problem),
+    };
+    VerifyCheck::new(MEMBER, ok, detail, start)
 }

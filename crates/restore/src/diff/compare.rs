@@ -1,10 +1,11 @@
 //! Compares the keys of two sources to show what a restore would change.
 
 use crate::data_dir_lock::{DB_FILE, SNAP_DIR, is_locked};
-use crate::database_facts::read_database_info;
+use crate::database::read_database_info;
 use crate::error::RestoreError;
+use crate::old_data_dir::resolve_wal_dir;
 use crate::source::RestoreSource;
-use crate::wal_files::{WAL_DIR, WalSegmentFiles, WalSummary};
+use crate::wal_files::{WalSegmentFiles, WalSummary};
 use disk::progress::ProgressMonitor;
 use disk::regular_file::RegularFile;
 use disk::scratch_file;
@@ -77,21 +78,11 @@ impl ChangedKey {
             value_bytes: state.value_bytes,
         };
         let (change, state, from, to) = match change {
-            KeyDifference::Vanishes(state) => (
-                KeyDifferenceKind::Vanishes,
-                state,
-                Some(record(state)),
-                None,
-            ),
-            KeyDifference::Returns(state) => {
-                (KeyDifferenceKind::Returns, state, None, Some(record(state)))
+            KeyDifference::Vanishes(old) => (KeyDifferenceKind::Vanishes, old, Some(old), None),
+            KeyDifference::Returns(new) => (KeyDifferenceKind::Returns, new, None, Some(new)),
+            KeyDifference::Differs { from, to } => {
+                (KeyDifferenceKind::Differs, to, Some(from), Some(to))
             }
-            KeyDifference::Differs { from, to } => (
-                KeyDifferenceKind::Differs,
-                to,
-                Some(record(from)),
-                Some(record(to)),
-            ),
         };
         let label = fingerprints.label(state);
         ChangedKey {
@@ -101,8 +92,8 @@ impl ChangedKey {
                 .is_err()
                 .then(|| hex(&state.key)),
             object: label.and_then(|kind| parse_object_key(&state.key, kind)),
-            from,
-            to,
+            from: from.map(record),
+            to: to.map(record),
         }
     }
 }
@@ -195,7 +186,7 @@ fn read_side(
     if is_locked(path) {
         return Err(RestoreError::EtcdRuns { path: path.into() });
     }
-    let wal_dir = wal_dir.map_or_else(|| path.join(WAL_DIR), Path::to_path_buf);
+    let wal_dir = resolve_wal_dir(path, wal_dir);
     let log = WalSegmentFiles::open(&wal_dir)?;
     let summary = log.summary();
     let summary = summary.map_err(|error| unusable_wal_error(path, &db, error.to_string()))?;
@@ -236,24 +227,19 @@ fn effective_database(
     log: &WalSummary,
 ) -> Result<PathBuf, RestoreError> {
     let reflected = read_database_info(&RegularFile::open(&db)?, &db)?.consistent_index;
-    match log.snapshot {
-        Some(index) if index > reflected.unwrap_or_default() => {
-            let received = data_dir.join(format!("{SNAP_DIR}/{index:016x}.snap.db"));
-            match received.symlink_metadata() {
-                Ok(_) => Ok(received),
-                Err(_) => Err(unusable_wal_error(
-                    data_dir,
-                    &db,
-                    format!(
-                        "the WAL entries after index {index} depend on a snapshot received \
-                         from the leader, but {} does not exist",
-                        received.display()
-                    ),
-                )),
-            }
-        }
-        _ => Ok(db),
+    let Some(index) = log.snapshot.filter(|index| *index > reflected.unwrap_or(0)) else {
+        return Ok(db);
+    };
+    let received = data_dir.join(format!("{SNAP_DIR}/{index:016x}.snap.db"));
+    if received.symlink_metadata().is_ok() {
+        return Ok(received);
     }
+    let problem = format!(
+        "the WAL entries after index {index} depend on a snapshot received from the leader, but {} \
+         does not exist",
+        received.display()
+    );
+    Err(unusable_wal_error(data_dir, &db, problem))
 }
 
 /// Checks that the WAL's member is a current or removed member in the database, if it lists any.
@@ -263,28 +249,25 @@ fn check_wal_matches_database(
     db: &Path,
     data_dir: &Path,
 ) -> Result<(), RestoreError> {
-    let damaged = |error: &dyn ToString| RestoreError::corrupt(db, error.to_string());
-    let bolt = BoltFile::open(file).map_err(|error| damaged(&error))?;
-    let rewrite = BoltRewrite::new(&bolt).map_err(|error| damaged(&error))?;
-    let mut members = rewrite.read(b"members").map_err(|error| damaged(&error))?;
+    let bolt = BoltFile::open(file).map_err(RestoreError::corrupt_in(db))?;
+    let rewrite = BoltRewrite::new(&bolt).map_err(RestoreError::corrupt_in(db))?;
+    let mut members = rewrite
+        .read(b"members")
+        .map_err(RestoreError::corrupt_in(db))?;
     let removed = rewrite.read(b"members_removed");
-    members.extend(removed.map_err(|error| damaged(&error))?);
+    members.extend(removed.map_err(RestoreError::corrupt_in(db))?);
     let Some(id) = log.member_id.filter(|_| !members.is_empty()) else {
         return Ok(());
     };
     if members.contains_key(format!("{id:x}").as_bytes()) {
-        Ok(())
-    } else {
-        Err(unusable_wal_error(
-            data_dir,
-            db,
-            format!(
-                "the WAL does not match the database: it was written by member {id:x}, which is \
-                 not listed in {}",
-                db.display()
-            ),
-        ))
+        return Ok(());
     }
+    let problem = format!(
+        "the WAL does not match the database: it was written by member {id:x}, which is not listed \
+         in {}",
+        db.display()
+    );
+    Err(unusable_wal_error(data_dir, db, problem))
 }
 
 fn unusable_wal_error(path: &Path, db: &Path, problem: String) -> RestoreError {

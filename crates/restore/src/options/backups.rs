@@ -2,13 +2,12 @@
 //! change log.
 
 use super::cross_check::ReferenceBackup;
-use crate::error::RestoreError;
 use crate::options::ranking::{OptionVerdict, RecoveryOption, RecoverySource};
 use crate::plan::SourceCheckOptions;
 use crate::point_in_time::roll_forward::point_in_time_caveats;
 use crate::restore_point::RestorePoint;
 use crate::source::RestoreSource;
-use change_log::{LogPosition, SegmentName, SourceDatabase, covered_until};
+use change_log::{LogPosition, SegmentName, covered_until};
 use disk::progress::ProgressMonitor;
 use etcd_file::new_cluster::DatabaseInfo;
 use repository::change_log::{ChangeLog, ChangeLogError, taken_at};
@@ -237,9 +236,11 @@ fn find_continuation(reference: &ReferenceBackup) -> Option<LogContinuation> {
         }
         // If the segments around the backup are lost, only the cluster ID can be compared.
         let is_comparable = intact.first().is_some_and(|first| first.after <= end);
-        let belongs = match is_comparable {
-            true => continues(reference, &intact).unwrap_or(is_of_cluster),
-            false => is_of_cluster,
+        let belongs = if is_comparable {
+            let (history, _) = log.history_from_segments(intact.iter().take(2));
+            source.is_continued_by(&history).unwrap_or(is_of_cluster)
+        } else {
+            is_of_cluster
         };
         belongs.then_some(LogContinuation {
             intact,
@@ -247,15 +248,4 @@ fn find_continuation(reference: &ReferenceBackup) -> Option<LogContinuation> {
             last,
         })
     })
-}
-
-fn continues(reference: &ReferenceBackup, intact: &[SegmentName]) -> Result<bool, RestoreError> {
-    let source = &reference.source;
-    let damaged = |error: &dyn ToString| RestoreError::corrupt(&source.path, error.to_string());
-    let data = source.data();
-    let database = SourceDatabase::open(&data).map_err(|error| damaged(&error))?;
-    let (history, _) = reference.log.history_from_segments(intact.iter().take(2));
-    history
-        .continues(&database)
-        .map_err(|error| damaged(&error))
 }

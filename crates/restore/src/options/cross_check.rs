@@ -87,14 +87,10 @@ impl ReferenceBackup {
                     diverged(&key, "the backup and the WAL")
                 }));
             }
-            Ok((
-                ReplayOutcome {
-                    stopped: Some(stopped),
-                    ..
-                },
-                _,
-            )) => stopped.reason,
-            Ok(_) => "some changes are missing from the WAL".into(),
+            Ok((replayed, _)) => match replayed.stopped {
+                Some(stopped) => stopped.reason,
+                None => "some changes are missing from the WAL".into(),
+            },
             Err(error) => error.to_string(),
         };
         // A difference proves nothing here, because the change log can omit prefixes.

@@ -1,8 +1,7 @@
 //! Selects the backup from which the change log of one incarnation reaches a revision.
 
-use crate::error::RestoreError;
 use crate::source::RestoreSource;
-use change_log::{LogHistory, SourceDatabase, covered_until};
+use change_log::{LogHistory, covered_until};
 use jiff::Timestamp;
 use std::path::PathBuf;
 
@@ -13,17 +12,6 @@ pub(super) struct BaseBackup {
     pub(super) revision: i64,
     /// The time of the snapshot, or `None` if it has no metadata.
     pub(super) at: Option<Timestamp>,
-}
-
-/// Returns whether `history` continues the data in `base`.
-fn is_continued(history: &LogHistory<'_>, base: &BaseBackup) -> Result<bool, RestoreError> {
-    let source = RestoreSource::open(&base.path)?;
-    let data = source.data();
-    let damaged = |error: &dyn ToString| RestoreError::corrupt(&source.path, error.to_string());
-    let database = SourceDatabase::open(&data).map_err(|error| damaged(&error))?;
-    history
-        .continues(&database)
-        .map_err(|error| damaged(&error))
 }
 
 /// Returns the newest backup that `history` can roll forward to `revision`.
@@ -40,7 +28,8 @@ pub(super) fn select_base_backup<'b>(
     let mut bases: Vec<_> = bases.filter(leads).collect();
     bases.sort_by_key(|base| std::cmp::Reverse((base.revision, base.at)));
     // Skip corrupt backups, because an older one can reach the revision too.
-    bases
-        .into_iter()
-        .find(|base| matches!(is_continued(history, base), Ok(true)))
+    bases.into_iter().find(|base| {
+        let source = RestoreSource::open(&base.path);
+        source.is_ok_and(|source| source.is_continued_by(history).unwrap_or(false))
+    })
 }

@@ -1,8 +1,9 @@
 //! Describes a recovery point to the user before it is restored.
 
-use crate::restore_point::{LostChanges, ResolvedRecoveryPoint};
+use crate::restore_point::ResolvedRecoveryPoint;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
+use text::escape::counted;
 
 /// Formats a time in UTC, and also in `zone` if its offset differs.
 #[must_use]
@@ -11,13 +12,11 @@ pub fn format_utc_and_local(at: Timestamp, zone: &TimeZone) -> String {
     let utc = at.to_zoned(TimeZone::UTC);
     let local = at.to_zoned(zone.clone());
     let utc_text = utc.strftime(FORMAT);
-    match local.offset() == utc.offset() {
-        true => format!("{utc_text} UTC"),
-        false => format!(
-            "{utc_text} UTC ({})",
-            local.strftime("%Y-%m-%d %H:%M:%S %Z")
-        ),
+    if local.offset() == utc.offset() {
+        return format!("{utc_text} UTC");
     }
+    let local_text = local.strftime("%Y-%m-%d %H:%M:%S %Z");
+    format!("{utc_text} UTC ({local_text})")
 }
 
 impl ResolvedRecoveryPoint {
@@ -52,21 +51,14 @@ impl ResolvedRecoveryPoint {
             );
             rows.push(["warning".into(), text]);
         }
-        if let Some(LostChanges {
-            changes,
-            until,
-            is_earlier_life,
-        }) = self.lost
-        {
-            let since = match is_earlier_life {
-                true => ", plus everything written since etcd was reset or restored",
-                false => "",
+        if let Some(lost) = self.lost {
+            let since = if lost.is_earlier_life {
+                ", plus everything written since etcd was reset or restored"
+            } else {
+                ""
             };
-            let until = format_utc_and_local(until, zone);
-            let changes = match changes {
-                1 => "1 change".into(),
-                _ => format!("{changes} changes"),
-            };
+            let until = format_utc_and_local(lost.until, zone);
+            let changes = counted(lost.changes, "change");
             let lost = format!("{changes} between the recovery point and {until}{since}");
             rows.push(["data loss".into(), lost]);
         }

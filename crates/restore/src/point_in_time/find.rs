@@ -1,10 +1,11 @@
 //! Resolves a time or revision to the backup and the change log range that restore it.
 
-use super::nearest::{describe_target, suggest_nearest_points};
-use crate::database_facts::read_database_info;
+use crate::database::read_database_info;
 use crate::error::RestoreError;
 use crate::point_in_time::base_backup::{BaseBackup, select_base_backup};
-use crate::point_in_time::recovery_window::{RestorableRange, ranges_from_base, timeline_ranges};
+use crate::point_in_time::recovery_window::{
+    RestorableRange, describe_target, ranges_from_base, suggest_nearest_points, timeline_ranges,
+};
 use crate::point_in_time::roll_back::uncompacted_revisions;
 use crate::restore_point::{LostChanges, RecoveryTarget, ResolvedRecoveryPoint, RestorePoint};
 use crate::source::RestoreSource;
@@ -124,9 +125,7 @@ impl PointResolver<'_> {
         if let Some(named) = &self.named {
             return vec![named.clone()];
         }
-        let backups = self.timeline.backups().iter();
-        let of_life = backups.filter(|backup| backup.life == life);
-        let bases = of_life.map(|backup| BaseBackup {
+        let bases = self.timeline.backups_in(life).map(|backup| BaseBackup {
             path: backup.path.clone(),
             revision: backup.revision,
             at: Some(backup.at),
@@ -253,8 +252,8 @@ impl PointResolver<'_> {
         match newer.or(other.map(|other| other.at)) {
             Some(newer) => Err(RestoreError::AmbiguousRevision {
                 revision,
-                older: format_time(moment.at),
-                newer: format_time(newer),
+                older: format!("{:.0}", moment.at),
+                newer: format!("{newer:.0}"),
             }),
             None => Ok(Some(ResolvedRecoveryPoint {
                 other: lost,
@@ -286,7 +285,6 @@ fn request_newest_changes(repository: &Repository, wanted: RecoveryTarget) -> bo
 /// Resolves `wanted` using the change log in the repository `root`. Starts from `backup` if given,
 /// and otherwise from the best backup that passes `can_be_of_cluster`.
 ///
-/// # Errors
 /// If the point is not restorable, the error names the nearest points that are.
 pub fn resolve_recovery_point(
     root: &Path,
@@ -364,8 +362,4 @@ pub fn resolve_recovery_point(
                 .unwrap_or_else(|| suggest_nearest_points(&spans, wanted))
         },
     })
-}
-
-fn format_time(at: Timestamp) -> String {
-    format!("{at:.0}")
 }

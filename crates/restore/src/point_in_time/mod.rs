@@ -7,7 +7,6 @@ mod base_backup;
 pub(crate) mod describe;
 pub(crate) mod find;
 pub(crate) mod member_agreement;
-mod nearest;
 pub(crate) mod recovery_window;
 mod roll_back;
 pub(crate) mod roll_forward;

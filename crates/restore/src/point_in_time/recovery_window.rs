@@ -2,9 +2,11 @@
 //! without a gap after it.
 
 use crate::point_in_time::base_backup::BaseBackup;
+use crate::restore_point::RecoveryTarget;
 use change_log::{RevisionMark, SegmentName, covered_until};
 use jiff::Timestamp;
-use repository::timeline::Timeline;
+use repository::timeline::{Timeline, TimelineBackup};
+use text::shell::ShellCommand;
 
 /// A contiguous range of recovery points.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -18,12 +20,7 @@ pub(super) fn timeline_ranges(timeline: &Timeline) -> Vec<RestorableRange> {
     let mut lives = timeline.incarnations();
     lives.reverse();
     let of_life = |(life, _)| {
-        let backups = timeline.backups().iter();
-        let backups = backups.filter(|backup| backup.life == life);
-        let marks = backups.map(|backup| RevisionMark {
-            revision: backup.revision,
-            at: backup.at,
-        });
+        let marks = timeline.backups_in(life).map(TimelineBackup::mark);
         merge_ranges(marks.collect(), &intact_segments(timeline, life))
     };
     lives.into_iter().flat_map(of_life).collect()
@@ -83,6 +80,48 @@ fn merge_ranges(
         }
     }
     merged
+}
+
+/// Formats the nearest recovery points before and after `wanted` as command-line flags.
+pub(super) fn suggest_nearest_points(spans: &[RestorableRange], wanted: RecoveryTarget) -> String {
+    let is_before = |mark: &RevisionMark| match wanted {
+        RecoveryTarget::Time(time) => mark.at <= time,
+        RecoveryTarget::Revision(revision) => mark.revision <= revision,
+    };
+    let order = |mark: &RevisionMark| match wanted {
+        RecoveryTarget::Time(_) => (mark.at.as_second(), mark.revision),
+        RecoveryTarget::Revision(_) => (mark.revision, 0),
+    };
+    let ends = || spans.iter().flat_map(|span| [span.from, span.to]);
+    let before = ends().filter(is_before).max_by_key(order);
+    let after = ends().filter(|mark| !is_before(mark)).min_by_key(order);
+    format_suggestion(before, after)
+}
+
+pub(super) fn describe_target(wanted: RecoveryTarget) -> String {
+    match wanted {
+        RecoveryTarget::Time(time) => format!("the state at {time:.0}"),
+        RecoveryTarget::Revision(revision) => format!("revision {revision}"),
+    }
+}
+
+fn format_suggestion(before: Option<RevisionMark>, after: Option<RevisionMark>) -> String {
+    let text = |mark: RevisionMark| {
+        let known = (mark.at != Timestamp::MIN).then(|| format!(" ({:.0})", mark.at));
+        format!(
+            "{}{}",
+            ShellCommand::fragment().option("--at-revision", mark.revision),
+            known.unwrap_or_default()
+        )
+    };
+    match (before.map(text), after.map(text)) {
+        (Some(before), Some(after)) => {
+            format!("use one of the nearest recovery points: {before} or {after}")
+        }
+        (Some(before), None) => format!("use the most recent recovery point instead: {before}"),
+        (None, Some(after)) => format!("use the earliest recovery point instead: {after}"),
+        (None, None) => "there is no verified backup".into(),
+    }
 }
 
 #[cfg(test)]

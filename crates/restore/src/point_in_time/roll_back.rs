@@ -27,15 +27,13 @@ pub(super) fn remove_changes(
     (file, path): (&File, &Path),
     ended_lease_ttl_s: i64,
 ) -> Result<u64, RestoreError> {
-    let failed = |problem: &dyn ToString| RestoreError::NotReached {
-        revision,
-        problem: problem.to_string(),
-    };
-    let bolt = BoltFile::open(data).map_err(|error| failed(&error))?;
-    let mut rewrite = BoltRewrite::new(&bolt).map_err(|error| failed(&error))?;
+    let bolt = BoltFile::open(data).map_err(RestoreError::not_reached(revision))?;
+    let mut rewrite = BoltRewrite::new(&bolt).map_err(RestoreError::not_reached(revision))?;
     roll_back_to(&bolt, &mut rewrite, revision, ended_lease_ttl_s)
-        .map_err(|error| failed(&error))?;
-    let rewritten = rewrite.finish().map_err(|error| failed(&error))?;
+        .map_err(RestoreError::not_reached(revision))?;
+    let rewritten = rewrite
+        .finish()
+        .map_err(RestoreError::not_reached(revision))?;
     write_rewritten_pages(file, path, &rewritten)?;
     Ok(rewritten.new_bytes)
 }

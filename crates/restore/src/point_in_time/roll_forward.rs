@@ -53,21 +53,17 @@ pub(crate) fn move_to_recovery_point(
         return Ok(None);
     };
     let data = FilePrefix::new(copied, source.data_bytes);
-    let bytes = match uncompacted_revisions(source)?.contains(&point.revision) {
-        true => remove_changes(point.revision, &data, (file, path), EXPIRED_LEASE_TTL_S)?,
-        false => add_changes(point, &data, (file, path), scratch_dir, monitor)?,
+    let bytes = if uncompacted_revisions(source)?.contains(&point.revision) {
+        remove_changes(point.revision, &data, (file, path), EXPIRED_LEASE_TTL_S)?
+    } else {
+        add_changes(point, &data, (file, path), scratch_dir, monitor)?
     };
     let later = PointInTimeDatabase {
         file: RegularFile::open(path)?,
         bytes,
     };
-    match first_database_error(
-        &later.data(),
-        FileOrigin::Snapshot,
-        path,
-        scratch_dir,
-        monitor,
-    )? {
+    let (data, origin) = (later.data(), FileOrigin::Snapshot);
+    match first_database_error(&data, origin, path, scratch_dir, monitor)? {
         None => Ok(Some(later)),
         Some(problem) => Err(RestoreError::NotReached {
             revision: point.revision,
@@ -77,10 +73,7 @@ pub(crate) fn move_to_recovery_point(
 }
 
 fn not_reached(point: &RestorePoint, problem: &dyn ToString) -> RestoreError {
-    RestoreError::NotReached {
-        revision: point.revision,
-        problem: problem.to_string(),
-    }
+    RestoreError::not_reached(point.revision)(problem.to_string())
 }
 
 fn map_changes_error(point: &RestorePoint, error: RollForwardError) -> RestoreError {

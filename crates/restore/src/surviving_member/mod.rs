@@ -7,7 +7,7 @@ use super::error::RestoreError;
 use super::old_data_dir::{StoppedMember, resolve_wal_dir};
 use super::plan::{SourceCheckOptions, free_bytes};
 use super::source::RestoreSource;
-use crate::database_facts::read_database_info;
+use crate::database::read_database_info;
 use crate::wal_files::WalSegmentFiles;
 use crate::wal_replay::replay;
 use disk::progress::ProgressMonitor;
