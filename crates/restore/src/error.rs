@@ -1,11 +1,11 @@
 //! Defines the error type for restores.
 
+use crate::refusal::RestoreRefusal;
 use crate::new_cluster::initial_cluster::InitialClusterError;
 use crate::new_cluster::revision_bump::RevisionBumpError;
 use change_log::IndexedSegmentError;
 use disk::regular_file::FileOpenError;
 use etcd_file::FileAccessError;
-use etcd_file::new_cluster::DatabaseInfo;
 use platform::etcd_version::EtcdVersionError;
 use repository::change_log::ChangeLogError;
 use repository::directory::RepositoryError;
@@ -222,51 +222,6 @@ impl RestoreError {
         move |error| RestoreError::NotReached {
             revision,
             problem: error.to_string(),
-        }
-    }
-}
-
-/// A cluster state that must not be carried into a new cluster, although the database is intact.
-/// Backups are flagged by the same rules.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum RestoreRefusal {
-    /// Holds the IDs of the affected members, in hex.
-    #[error("the database contains a CORRUPT alarm for member {}, whose data differed from the \
-         rest of the cluster", .0.join(", "))]
-    CorruptAlarm(Vec<String>),
-    #[error(
-        "the cluster was being downgraded to etcd {0}, and the downgrade would resume after a \
-         restore"
-    )]
-    Downgrade(String),
-}
-
-impl RestoreRefusal {
-    #[must_use]
-    pub fn from_facts(facts: &DatabaseInfo) -> Option<Self> {
-        Self::corrupt_alarm(facts).or_else(|| Self::downgrade(facts))
-    }
-
-    pub(super) fn corrupt_alarm(facts: &DatabaseInfo) -> Option<Self> {
-        let members: Vec<_> = facts.corrupt.iter().map(|id| format!("{id:x}")).collect();
-        (!members.is_empty()).then_some(RestoreRefusal::CorruptAlarm(members))
-    }
-
-    #[must_use]
-    pub fn downgrade(facts: &DatabaseInfo) -> Option<Self> {
-        facts.downgrade.clone().map(RestoreRefusal::Downgrade)
-    }
-
-    pub(super) fn advice(&self) -> &'static str {
-        match self {
-            RestoreRefusal::CorruptAlarm(_) => {
-                "Use a backup taken before the alarm, or pass --allow-corrupt-alarm to \
-                 restore anyway"
-            }
-            RestoreRefusal::Downgrade(_) => {
-                "Use a backup taken before the downgrade started or after it finished"
-            }
         }
     }
 }

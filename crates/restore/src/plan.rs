@@ -1,6 +1,7 @@
 //! Plans a restore without changing anything on disk.
 
-use super::error::{RestoreError, RestoreRefusal};
+use super::error::RestoreError;
+use super::refusal::RestoreRefusal;
 use super::settings::{ClusterIdSeed, RestoreSettings};
 use super::source::RestoreSource;
 use crate::database::read_database_info;

@@ -12,11 +12,12 @@ const PLUGIN: &str = "kubectl lifeboat";
 /// Commands that `--help` does not list.
 const RUN_BY_PODS: [&str; 4] = ["operator", "request-backup", "send-backup", "volume-server"];
 /// Source paths whose messages belong to one command, and may therefore name only its flags.
-const COMMAND_SOURCES: [(&str, &str); 5] = [
+const COMMAND_SOURCES: [(&str, &str); 6] = [
     ("recovery/src/diagnosis", "cluster-restore"),
     ("recovery/src/operations/resume.rs", "cluster-restore"),
     ("recovery/src/operations/restore.rs", "cluster-restore"),
     ("recovery/src/operations/rollback.rs", "cluster-restore"),
+    ("restore/src/refusal.rs", "cluster-restore"),
     ("restore/src/error.rs", "restore"),
 ];
 
