@@ -10,6 +10,8 @@ mod commands;
 use clap::{CommandFactory, Parser, Subcommand};
 use cli::version::VERSION;
 use cli::{exit_code, help, output};
+#[cfg(feature = "kubernetes")]
+use commands::objects::in_cluster;
 use commands::objects::object_history;
 use commands::objects::raw::restore_keys;
 use commands::{
@@ -190,7 +192,7 @@ struct PluginCli {
 #[cfg(feature = "kubernetes")]
 #[derive(Subcommand)]
 enum PluginCommand {
-    Diff(Box<commands::objects::in_cluster::DiffArgs>),
+    Diff(Box<in_cluster::DiffArgs>),
     #[command(
         after_help = "Examples:\n  kubectl lifeboat status\n  kubectl lifeboat status -o json"
     )]
@@ -203,10 +205,10 @@ enum PluginCommand {
     Export(export::Args),
     #[command(name = "support-bundle", alias = "gather")]
     Gather(support_bundle::Args),
-    Get(Box<commands::objects::in_cluster::GetArgs>),
+    Get(Box<in_cluster::GetArgs>),
     Hold(hold_on_node::Args),
     #[command(name = "history", alias = "log")]
-    Log(Box<commands::objects::in_cluster::LogInClusterArgs>),
+    Log(Box<in_cluster::LogInClusterArgs>),
     MoveResources(move_resources::Args),
     #[command(name = "restore", aliases = ["put-back", "undelete"])]
     PutBack(Box<commands::restore_objects::Args>),
@@ -216,8 +218,8 @@ Examples:
   kubectl lifeboat runbook -o html > runbook.html")]
     Runbook(runbook::Args),
     Space(Box<space::in_cluster::Args>),
-    Top(Box<commands::objects::in_cluster::TopArgs>),
-    UpgradeCheck(Box<commands::objects::in_cluster::UpgradeCheckArgs>),
+    Top(Box<in_cluster::TopArgs>),
+    UpgradeCheck(Box<in_cluster::UpgradeCheckArgs>),
     /// Print the version
     Version,
 }
@@ -234,23 +236,21 @@ fn main() -> ExitCode {
     if is_plugin() {
         return to_exit_code(
             match help::parse::<PluginCli>(help::PLUGIN_GROUPS).command {
-                PluginCommand::Diff(args) => commands::objects::in_cluster::diff(*args),
+                PluginCommand::Diff(args) => in_cluster::diff(*args),
                 PluginCommand::Status(args) => status::run(args),
                 PluginCommand::List(args) => status::list(args),
                 PluginCommand::Backup(args) => request_backup::run(args),
                 PluginCommand::Export(args) => export::run(args),
                 PluginCommand::Gather(args) => support_bundle::run(args),
-                PluginCommand::Get(args) => commands::objects::in_cluster::get(*args),
+                PluginCommand::Get(args) => in_cluster::get(*args),
                 PluginCommand::Hold(args) => hold_on_node::run(args),
-                PluginCommand::Log(args) => commands::objects::in_cluster::log(*args),
+                PluginCommand::Log(args) => in_cluster::log(*args),
                 PluginCommand::MoveResources(args) => move_resources::run(args),
                 PluginCommand::PutBack(args) => commands::restore_objects::run(*args),
                 PluginCommand::Runbook(args) => runbook::run(args),
                 PluginCommand::Space(args) => space::in_cluster::run(*args),
-                PluginCommand::Top(args) => commands::objects::in_cluster::top(*args),
-                PluginCommand::UpgradeCheck(args) => {
-                    commands::objects::in_cluster::upgrade_check(*args)
-                }
+                PluginCommand::Top(args) => in_cluster::top(*args),
+                PluginCommand::UpgradeCheck(args) => in_cluster::upgrade_check(*args),
                 PluginCommand::Version => print_version(&PluginCli::command()),
             },
         );
@@ -347,7 +347,12 @@ fn to_exit_code(result: anyhow::Result<u8>) -> ExitCode {
         Ok(code) => ExitCode::from(code),
         Err(error) => {
             output::error(&output::with_causes(&error));
-            ExitCode::from(exit_code::FAILURE)
+            let is_usage = error.is::<exit_code::UsageError>();
+            ExitCode::from(if is_usage {
+                exit_code::USAGE
+            } else {
+                exit_code::FAILURE
+            })
         }
     }
 }

@@ -71,9 +71,7 @@ pub struct GetQuery {
 pub struct LogQuery {
     pub objects: ObjectSelector,
     pub since: Option<Timestamp>,
-    /// The maximum number of changes.
     pub limit: u16,
-    /// Whether to include changes to the status.
     pub status: bool,
     /// Whether to answer as for a [`DiffQuery`], ignoring `limit` and `status`.
     pub sum: bool,

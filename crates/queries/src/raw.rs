@@ -16,7 +16,6 @@ use std::ops::ControlFlow;
 use std::path::Path;
 use text::time::format_local;
 
-/// One key, or all keys with a prefix.
 pub struct KeyRange {
     pub start: Vec<u8>,
     pub is_prefix: bool,
@@ -29,13 +28,11 @@ impl KeyRange {
     }
 }
 
-/// The cluster's keys at a point in time.
 pub struct KeyState {
     past: StateView,
 }
 
 impl KeyState {
-    /// Reads one backup or snapshot file.
     pub fn from_snapshot(path: &Path, warn: &WarningHandler) -> Result<Self> {
         let record = RestoreSource::open(path).ok().and_then(|one| one.record);
         if let Some(reason) = record.and_then(|record| record.not_restorable) {
@@ -46,7 +43,6 @@ impl KeyState {
         })
     }
 
-    /// Reads the backups and the change log in `root`.
     pub fn from_directory(
         root: &Path,
         keys: &KeyRange,
@@ -146,7 +142,6 @@ pub fn diff(
     Ok((described, warnings))
 }
 
-/// A change to a key.
 pub struct KeyLogEntry<'c> {
     pub key: &'c [u8],
     /// `None` for a deletion, and if values were not requested or not recorded.
@@ -160,27 +155,22 @@ pub struct KeyLogEntry<'c> {
     pub is_exact: bool,
 }
 
+/// The key's length, whether a value follows, and the other fields of a [`KeyLogEntry`].
+type Header = (usize, bool, i64, i64, bool, Option<Timestamp>, bool);
+
 impl<'c> KeyLogEntry<'c> {
     /// Encodes a change for the sorter: a line of JSON, the key and the value.
     fn encode(change: &KeyChange<'_>, with_value: bool) -> io::Result<Vec<u8>> {
         let value = change.value.filter(|_| with_value && !change.is_deletion);
-        let KeyChange {
-            key,
-            revision,
-            version,
-            is_deletion,
-            at,
-            is_exact,
-            ..
-        } = *change;
-        let header = (
+        let key = change.key;
+        let header: Header = (
             key.len(),
             value.is_some(),
-            revision,
-            version,
-            is_deletion,
-            at,
-            is_exact,
+            change.revision,
+            change.version,
+            change.is_deletion,
+            change.at,
+            change.is_exact,
         );
         let header = serde_json::to_vec(&header)?;
         Ok([&header, &b"\n"[..], key, value.unwrap_or_default()].concat())
@@ -188,15 +178,8 @@ impl<'c> KeyLogEntry<'c> {
 
     fn decode(bytes: &'c [u8]) -> io::Result<Self> {
         let mut parts = bytes.splitn(2, |byte| *byte == b'\n');
-        let (key_len, has_value, revision, version, is_deletion, at, is_exact): (
-            _,
-            bool,
-            _,
-            _,
-            _,
-            _,
-            _,
-        ) = serde_json::from_slice(parts.next().unwrap_or_default())?;
+        let (key_len, has_value, revision, version, is_deletion, at, is_exact): Header =
+            serde_json::from_slice(parts.next().unwrap_or_default())?;
         let rest = parts.next().and_then(|rest| rest.split_at_checked(key_len));
         let (key, value) = rest.ok_or(io::ErrorKind::UnexpectedEof)?;
         Ok(KeyLogEntry {
@@ -214,13 +197,11 @@ impl<'c> KeyLogEntry<'c> {
 /// The changes to a range of keys, the newest first.
 pub struct KeyLog {
     sorted: SortedRecords,
-    /// The period that the changes cover.
     pub period: (Timestamp, Timestamp),
     pub gaps: Vec<HistoryGap>,
 }
 
 impl KeyLog {
-    /// Reads the change log in `root`.
     pub fn open(
         root: &Path,
         keys: &KeyRange,

@@ -11,8 +11,6 @@ use std::collections::BTreeSet;
 use text::escape::{counted, one_line};
 use upgrade_check::UpgradeReport;
 
-/// The prefix of progress messages, which `kubectl lifeboat` passes through.
-pub const PROGRESS_PREFIX: &str = "still ";
 /// The suffix of `get`'s error for a missing object. `kubectl lifeboat` matches on it.
 pub(crate) const DID_NOT_EXIST: &str = "did not exist then";
 
@@ -39,7 +37,6 @@ pub enum ResultLine {
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         unknown: Vec<UnknownField>,
     },
-    /// An object whose value cannot be shown.
     Unreadable {
         name: String,
         reason: String,
@@ -86,7 +83,6 @@ pub fn earlier_state_warning(why: &str) -> String {
     format!("warning: {why}; showing the closest earlier state instead")
 }
 
-/// Formats an object's name for a [`ResultLine`].
 pub(crate) fn wire_name(object: &ObjectIdentity) -> String {
     let namespace = object.namespace.as_ref();
     let namespace = namespace.map_or_else(String::new, |namespace| format!("{namespace}/"));
@@ -106,7 +102,6 @@ pub fn display_name(name: &str) -> String {
     }
 }
 
-/// Formats the message for a [`ResultLine::Unsure`].
 pub fn unknown_state_message(names: &[String], count: u64) -> String {
     let names: Vec<_> = names.iter().map(|name| display_name(name)).collect();
     format!(
@@ -117,7 +112,6 @@ pub fn unknown_state_message(names: &[String], count: u64) -> String {
     )
 }
 
-/// Formats the message for a [`ResultLine::Incomplete`].
 pub fn incomplete_message(of: &[String]) -> String {
     let kind = |prefix: &str| {
         let path = prefix.trim_end_matches('/');
@@ -125,9 +119,10 @@ pub fn incomplete_message(of: &[String]) -> String {
     };
     let kinds: BTreeSet<_> = of.iter().filter_map(|prefix| kind(prefix)).collect();
     // An empty prefix matches all keys.
-    let of = match kinds.contains("") {
-        true => String::new(),
-        false => format!(" to {}", Vec::from_iter(kinds).join(", ")),
+    let of = if kinds.contains("") {
+        String::new()
+    } else {
+        format!(" to {}", Vec::from_iter(kinds).join(", "))
     };
     format!(
         "results may be incomplete or outdated because some changes{of} were not recorded around \
@@ -136,7 +131,6 @@ pub fn incomplete_message(of: &[String]) -> String {
     )
 }
 
-/// A change to an object.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct ObjectChangeEvent {
     pub name: String,
@@ -148,7 +142,6 @@ pub struct ObjectChangeEvent {
     pub by: Option<String>,
     /// The type of change, such as `created`.
     pub what: String,
-    /// The reason why the object is unreadable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -171,7 +164,6 @@ impl ResultLine {
         }
     }
 
-    /// Returns the line's sort key in a list of events.
     pub(crate) fn sort_key(&self) -> Option<(Timestamp, i64)> {
         match self {
             ResultLine::Event(event) => Some((event.at?, event.revision)),
@@ -181,7 +173,6 @@ impl ResultLine {
     }
 }
 
-/// The storage used by one resource type in one namespace.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct ResourceUsage {
     /// The API server's etcd prefix, if it is not the default.
@@ -209,7 +200,6 @@ pub struct TopReport {
     pub all: Vec<ResourceUsage>,
 }
 
-/// The size, quota and growth of the etcd database.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DatabaseUsage {
     pub bytes: u64,

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use text::escape::one_line;
 use text::shell::ShellCommand;
 
-/// Receives each warning as it occurs.
 pub type WarningHandler = Arc<dyn Fn(QueryWarning) + Send + Sync>;
 
 /// A message for the user that is not part of the result.

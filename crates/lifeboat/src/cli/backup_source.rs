@@ -9,39 +9,25 @@ use std::ffi::OsStr;
 use std::path::Path;
 
 #[cfg(feature = "offsite")]
-use super::output;
-#[cfg(feature = "offsite")]
-use super::progress_bar::TerminalProgress;
-#[cfg(feature = "offsite")]
-use crate::cli::signal_guard::SignalGuard;
-#[cfg(feature = "offsite")]
-use backup::stop::UntilStopped;
-#[cfg(feature = "offsite")]
-use disk::durable_file;
-#[cfg(feature = "offsite")]
-use disk::hidden_dir::HiddenDir;
-#[cfg(feature = "offsite")]
-use offsite::download::error::FetchError;
-#[cfg(feature = "offsite")]
-use offsite::download::foreign_snapshots;
-#[cfg(feature = "offsite")]
-use offsite::encryption::Identities;
-#[cfg(feature = "offsite")]
-use offsite::format::{Lineage, LineageId};
-#[cfg(feature = "offsite")]
-use offsite::select::notice::SelectionNotice;
-#[cfg(feature = "offsite")]
-use offsite::select::request::{BackupRequest, DownloadOptions};
-#[cfg(feature = "offsite")]
-use offsite::store::{Store, StoreSettings, StoreUrl};
-#[cfg(feature = "offsite")]
-use repository::directory::parse_backup_time;
-#[cfg(feature = "offsite")]
-use repository::transfer::TransferError;
-#[cfg(feature = "offsite")]
-use repository::verify::report::VerifyReport;
-#[cfg(feature = "offsite")]
-use std::path::PathBuf;
+use {
+    super::output,
+    super::progress_bar::TerminalProgress,
+    crate::cli::signal_guard::SignalGuard,
+    backup::stop::UntilStopped,
+    disk::durable_file,
+    disk::hidden_dir::HiddenDir,
+    offsite::download::error::FetchError,
+    offsite::download::foreign_snapshots,
+    offsite::encryption::Identities,
+    offsite::format::{Lineage, LineageId},
+    offsite::select::notice::SelectionNotice,
+    offsite::select::request::{BackupRequest, DownloadOptions},
+    offsite::store::{Store, StoreSettings, StoreUrl},
+    repository::directory::parse_backup_time,
+    repository::transfer::TransferError,
+    repository::verify::report::VerifyReport,
+    std::path::PathBuf,
+};
 
 #[derive(Debug, Clone, clap::Args)]
 #[command(next_help_heading = "Off-site backups")]
@@ -75,7 +61,7 @@ impl SourceArgs {
         self.resolve_before(text.as_ref(), root, dir, None)
     }
 
-    /// Like `find`, but selects an off-site backup no later than `moment`.
+    /// Like `resolve`, but selects an off-site backup no later than `moment`.
     #[cfg(feature = "offsite")]
     fn resolve_before(
         &self,
@@ -127,7 +113,7 @@ impl SourceArgs {
     }
 
     #[cfg(not(feature = "offsite"))]
-    fn find_before(
+    fn resolve_before(
         &self,
         text: &OsStr,
         root: &Path,
@@ -138,8 +124,8 @@ impl SourceArgs {
         Ok(ResolvedSource { chosen, url: None })
     }
 
-    /// Like `find`, but also locates `moment` in the change log in `root`. `latest` then means the
-    /// most recent backup before that point.
+    /// Like `resolve`, but also locates `moment` in the change log in `root`. `latest` then means
+    /// the most recent backup before that point.
     pub(crate) fn resolve_at(
         &self,
         text: &OsStr,
@@ -200,7 +186,7 @@ impl SourceArgs {
     }
 
     #[cfg(not(feature = "offsite"))]
-    pub(crate) fn bring_to(
+    pub(crate) fn download_if_url(
         &self,
         text: &str,
         _: &Path,
@@ -239,14 +225,17 @@ pub(crate) fn download(
     // An interrupted verification looks like corruption, and the command must not continue.
     anyhow::ensure!(!work.stop.wanted(), "interrupted");
     let needs_other_key = fetched.as_ref().is_err_and(FetchError::needs_other_key);
-    fetched.map_err(|error| match needs_other_key && request.name.is_none() {
-        // A cluster that replaced a lost one may use a different key.
-        true => anyhow::anyhow!(
-            "{error}. Your key may still decrypt older backups; choose one from `{}` \
-             and download it by name",
-            text::shell::ShellCommand::new("etcd-lifeboat offsite list").arg(store.name())
-        ),
-        false => error.into(),
+    fetched.map_err(|error| {
+        if needs_other_key && request.name.is_none() {
+            // A cluster that replaced a lost one may use a different key.
+            anyhow::anyhow!(
+                "{error}. Your key may still decrypt older backups; choose one from `{}` \
+                 and download it by name",
+                text::shell::ShellCommand::new("etcd-lifeboat offsite list").arg(store.name())
+            )
+        } else {
+            error.into()
+        }
     })
 }
 
@@ -277,7 +266,6 @@ impl Drop for TempDownload {
     }
 }
 
-/// A parsed off-site backup URL.
 #[cfg(feature = "offsite")]
 struct OffsiteBackupUrl<'n> {
     place: StoreUrl,

@@ -26,7 +26,6 @@ const BAD: [&str; 10] = [
     "unreadable",
 ];
 
-/// Adds color if it is enabled for the output stream.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Painter {
     is_enabled: bool,

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-/// Parses a duration with its unit, such as `90s` or `10m`.
 pub(crate) fn parse(text: &str) -> Result<Duration, String> {
     let problem = || {
         format!(

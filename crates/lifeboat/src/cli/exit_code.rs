@@ -4,5 +4,17 @@
 pub(crate) const SUCCESS: u8 = 0;
 /// The command failed, or the backup could not be verified.
 pub(crate) const FAILURE: u8 = 1;
-/// The command line is invalid.
 pub(crate) const USAGE: u8 = 2;
+
+pub(crate) fn success_if(condition: bool) -> u8 {
+    if condition { SUCCESS } else { FAILURE }
+}
+
+/// An invalid command line. The process exits with [`USAGE`].
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct UsageError(String);
+
+pub(crate) fn usage_error(message: impl Into<String>) -> anyhow::Error {
+    UsageError(message.into()).into()
+}

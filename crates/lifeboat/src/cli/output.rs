@@ -5,7 +5,7 @@ use clap::ValueEnum;
 use comfy_table::{ContentArrangement, Table, presets};
 use std::io::Write;
 use text::escape::printable;
-pub(crate) use text::escape::{json, one_line, size as bytes};
+pub(crate) use text::escape::{json, one_line, size};
 
 /// Format of the output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -22,7 +22,6 @@ pub(crate) fn print(text: &str) {
     let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
 }
 
-/// Checks that the output directory exists.
 #[cfg(any(feature = "kubernetes", feature = "offsite"))]
 pub(crate) fn require_directory(path: &std::path::Path) -> anyhow::Result<()> {
     anyhow::ensure!(
@@ -49,6 +48,14 @@ pub(crate) fn note(text: &str) {
 /// Formats an error with its causes, skipping any that the message already includes.
 pub(crate) fn with_causes(error: &anyhow::Error) -> String {
     text::causes::with_causes(error.as_ref())
+}
+
+/// Shortens `text` to `max_chars` characters and an ellipsis.
+pub(crate) fn truncate(text: &str, max_chars: usize) -> String {
+    match text.char_indices().nth(max_chars) {
+        Some((end, _)) => format!("{}…", text.get(..end).unwrap_or_default()),
+        None => text.into(),
+    }
 }
 
 /// Formats a borderless table in kubectl's style.

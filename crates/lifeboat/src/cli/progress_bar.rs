@@ -21,7 +21,6 @@ impl TerminalProgress {
 }
 
 impl TerminalProgress {
-    /// Prints a line above the bar.
     pub(crate) fn print(&self, line: &str) {
         self.0.suspend(|| eprintln!("{line}"));
     }

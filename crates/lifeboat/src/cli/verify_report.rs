@@ -9,13 +9,13 @@ pub(crate) fn format_report(name: &str, report: &VerifyReport) -> String {
         let mut checks = report.checks.iter();
         checks.any(|check| check.name == name && check.ok == ok)
     };
-    let verdict = match report.ok {
-        false => "NOT OK",
+    let verdict = if !report.ok {
+        "NOT OK"
+    } else if passed("trailer", None) && !passed("member", Some(true)) {
         // A hash that matches a member's also shows that the snapshot is complete.
-        true if passed("trailer", None) && !passed("member", Some(true)) => {
-            "intact, but completeness could not be verified"
-        }
-        true => "ok",
+        "intact, but completeness could not be verified"
+    } else {
+        "ok"
     };
     let painter = Painter::stdout();
     let mut text = format!("{name}: {}\n\n", painter.status(verdict));
@@ -47,7 +47,6 @@ pub(crate) fn format_report(name: &str, report: &VerifyReport) -> String {
     text
 }
 
-/// Formats a check's errors and warnings, one per line.
 fn format_findings(check: &VerifyCheck) -> String {
     let mut text = String::new();
     for (kind, lines) in [("error", &check.errors), ("warning", &check.warnings)] {
@@ -90,6 +89,6 @@ fn summary_rows(report: &VerifyReport) -> Vec<[String; 2]> {
         row("cluster version", details.cluster_version.clone());
         row("storage version", details.storage_version.clone());
     }
-    row("size", report.size_bytes.map(output::bytes));
+    row("size", report.size_bytes.map(output::size));
     rows
 }

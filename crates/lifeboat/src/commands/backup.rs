@@ -1,6 +1,6 @@
 //! Implements `etcd-lifeboat backup`.
 
-use crate::cli::exit_code;
+use crate::cli::exit_code::{self, usage_error};
 use crate::cli::flags::node::NodeArgs;
 use crate::cli::flags::retention::{DEFAULT_MAX_BACKUPS, RetentionArgs, RetentionTypeArg};
 use crate::cli::output::{self, Format};
@@ -65,25 +65,18 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
-    if let Err(problem) = args.node.check() {
-        output::error(&problem);
-        return Ok(exit_code::USAGE);
-    }
+    args.node.check().map_err(usage_error)?;
     if !is_valid_origin(&args.origin) {
-        output::error(&format!(
+        return Err(usage_error(format!(
             "--origin {:?} is invalid: must be a valid Kubernetes object name (lowercase \
              letters, digits, hyphens and dots)",
             args.origin
-        ));
-        return Ok(exit_code::USAGE);
+        )));
     }
-    let policy = match args.retention.policy(args.kind, DEFAULT_MAX_BACKUPS) {
-        Ok(policy) => policy,
-        Err(problem) => {
-            output::error(&problem);
-            return Ok(exit_code::USAGE);
-        }
-    };
+    let policy = args
+        .retention
+        .policy(args.kind, DEFAULT_MAX_BACKUPS)
+        .map_err(usage_error)?;
     let runs = args.node.run_settings(&args.origin, Trigger::Command)?;
     let repository = Repository::create(&args.backup_dir)?;
     if let Err(problem) = sandbox::restrict_writes_to(&args.backup_dir) {
@@ -207,7 +200,7 @@ fn summary(path: &Path, record: &BackupMetadata) -> String {
         path.display(),
         snapshot.revision,
         counted(snapshot.total_keys, "key"),
-        output::bytes(snapshot.size_bytes),
+        output::size(snapshot.size_bytes),
         join_level_names(&record.verified, ", "),
     );
     let space = quota_warning(snapshot.size_bytes, record.space.as_ref(), Timestamp::now());

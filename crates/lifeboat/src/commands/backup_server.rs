@@ -1,6 +1,6 @@
 //! Implements `etcd-lifeboat backup-server`, which takes verified backups on a schedule.
 
-use crate::cli::exit_code;
+use crate::cli::exit_code::{self, usage_error};
 use crate::cli::flags::node::NodeArgs;
 #[cfg(feature = "offsite")]
 use crate::cli::flags::offsite::OffsiteArgs;
@@ -121,22 +121,9 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
-    let checked = args.check();
-    let (plan, node) = match checked {
-        Ok(checked) => checked,
-        Err(problem) => {
-            output::error(&problem);
-            return Ok(exit_code::USAGE);
-        }
-    };
+    let (plan, node) = args.check().map_err(usage_error)?;
     #[cfg(feature = "offsite")]
-    let uploads = match args.uploads() {
-        Ok(uploads) => uploads,
-        Err(problem) => {
-            output::error(&problem);
-            return Ok(exit_code::USAGE);
-        }
-    };
+    let uploads = args.uploads().map_err(usage_error)?;
     if args.dry_run {
         return dry_run(&args, &node);
     }

@@ -1,7 +1,6 @@
 //! Implements `etcd-lifeboat completions`.
 
-use crate::cli::exit_code;
-use crate::cli::output;
+use crate::cli::{exit_code, output};
 use clap::Command;
 use clap_complete::Shell;
 

@@ -1,7 +1,7 @@
 //! Implements `etcd-lifeboat diff`.
 
 use crate::cli::backup_source::SourceArgs;
-use crate::cli::exit_code;
+use crate::cli::exit_code::{self, usage_error};
 use crate::cli::flags::point_in_time::RollForwardArgs;
 use crate::cli::output::{self, Format};
 use crate::cli::progress_bar::TerminalProgress;
@@ -87,13 +87,7 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
-    let moment = match args.moment.point_in_time() {
-        Ok(moment) => moment,
-        Err(problem) => {
-            output::error(&problem);
-            return Ok(exit_code::USAGE);
-        }
-    };
+    let moment = args.moment.point_in_time().map_err(usage_error)?;
     let (root, dir) = (&args.backup_path, Path::new("."));
     let Some(to) = &args.to else {
         let since = parse_point_in_time(&PointInTimeArgs {

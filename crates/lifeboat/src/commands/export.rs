@@ -1,6 +1,6 @@
 //! Implements `etcd-lifeboat export` and `kubectl lifeboat export`.
 
-use crate::cli::exit_code;
+use crate::cli::exit_code::{self, usage_error};
 use crate::cli::flags::cluster::ClusterArgs;
 use crate::cli::output;
 use crate::cli::progress_bar::TerminalProgress;
@@ -57,19 +57,17 @@ pub(crate) struct Args {
 
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let Some(backup) = BackupOnNode::parse(&args.what) else {
-        output::error(&format!(
+        return Err(usage_error(format!(
             "{:?} is not a valid node or backup name: expected NODE or NODE/NAME, as shown \
              by `list`",
             args.what
-        ));
-        return Ok(exit_code::USAGE);
+        )));
     };
     if args.from_volume && backup.etcd.is_some() {
-        output::error(
+        return Err(usage_error(
             "--from-volume can only be used with the main etcd instance; backups of \
              additional etcd instances are not copied to the volume",
-        );
-        return Ok(exit_code::USAGE);
+        ));
     }
     if let Some(name) = &backup.name {
         let place = args.to.join(name);
@@ -111,7 +109,7 @@ async fn export(args: &Args, backup: &BackupOnNode, bar: &TerminalProgress) -> a
     bar.finish();
     let (place, report) = proven.context("cannot verify the backup")??;
     if report.ok {
-        let size = report.size_bytes.map(output::bytes).unwrap_or_default();
+        let size = report.size_bytes.map(output::size).unwrap_or_default();
         output::print(&format!(
             "{}: backup {name} from {node}, {size}, revision {}, verified locally\n",
             place.display(),

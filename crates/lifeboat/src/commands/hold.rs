@@ -1,7 +1,6 @@
 //! Implements `etcd-lifeboat hold`.
 
-use crate::cli::exit_code;
-use crate::cli::output;
+use crate::cli::{exit_code, output};
 use repository::directory::{DEFAULT_ROOT, Repository};
 use std::path::PathBuf;
 

@@ -1,6 +1,6 @@
 //! Implements `kubectl lifeboat hold`, which runs `hold` on a node through the API server.
 
-use crate::cli::exit_code;
+use crate::cli::exit_code::{self, usage_error};
 use crate::cli::flags::cluster::ClusterArgs;
 use crate::cli::output;
 use crate::cli::runtime::runtime;
@@ -34,11 +34,10 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         let name = backup.name.clone()?;
         Some((backup, name))
     }) else {
-        output::error(&format!(
+        return Err(usage_error(format!(
             "{:?} is not a valid backup name: expected NODE/NAME, as shown by `list`",
             args.what
-        ));
-        return Ok(exit_code::USAGE);
+        )));
     };
     let runtime = runtime()?;
     let node = &backup.node;

@@ -111,7 +111,7 @@ fn format_change_log_coverage(repository: &Repository) -> String {
                 gaps => format!(" It has {}.", counted(gaps, "gap")),
             };
             let (since, until) = (since.strftime(TIME_FORMAT), until.strftime(TIME_FORMAT));
-            let bytes = output::bytes(bytes);
+            let bytes = output::size(bytes);
             format!("The change log covers {since} to {until} and uses {bytes}.{gaps}\n")
         }
         Err(problem) => format!("Cannot read the change log: {problem}\n"),
@@ -161,9 +161,9 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
                         },
                         or_dash(line.origin),
                         or_dash(line.revision.map(|revision| revision.to_string())),
-                        or_dash(line.size_bytes.map(output::bytes)),
-                        or_dash(line.written_bytes.map(output::bytes)),
-                        or_dash(line.own_disk_bytes.map(output::bytes)),
+                        or_dash(line.size_bytes.map(output::size)),
+                        or_dash(line.written_bytes.map(output::size)),
+                        or_dash(line.own_disk_bytes.map(output::size)),
                         match line.verified.as_slice() {
                             _ if line.not_restorable => "not restorable".into(),
                             [] => "-".into(),
@@ -177,7 +177,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             text += &format!(
                 "Backups use {} of disk space in total. EXCLUSIVE shows how much space \
                  removing each backup would free.\n",
-                output::bytes(status.used_bytes)
+                output::size(status.used_bytes)
             );
             text += &space;
             text += &format_previous_clusters(&repository, &repository.entries()?);

@@ -101,7 +101,7 @@ fn table(days: &BTreeMap<Date, DailySummary>, since: Date) -> String {
             day.backups.count.to_string(),
             day.failures.count.to_string(),
             day.copies.count.to_string(),
-            or_dash(bytes.map(output::bytes)),
+            or_dash(bytes.map(output::size)),
             or_dash(growth),
             output::one_line(&describe_day(day).join("; ")),
         ]);
@@ -116,12 +116,11 @@ fn table(days: &BTreeMap<Date, DailySummary>, since: Date) -> String {
 fn growth(before: u64, now: u64) -> String {
     match now.checked_sub(before) {
         Some(0) => "0".into(),
-        Some(more) => format!("+{}", output::bytes(more)),
-        None => format!("-{}", output::bytes(before - now)),
+        Some(more) => format!("+{}", output::size(more)),
+        None => format!("-{}", output::size(before - now)),
     }
 }
 
-/// Describes a day's events and failures.
 fn describe_day(day: &DailySummary) -> Vec<String> {
     let mut all: Vec<String> = day.events.iter().map(describe_event).collect();
     if day.more_events > 0 {

@@ -1,10 +1,9 @@
 //! Implements `kubectl lifeboat move-resources`.
 
-use crate::cli::exit_code;
 use crate::cli::flags::cluster::ClusterArgs;
-use crate::cli::output;
 use crate::cli::prompt::{Confirmation, report_step};
 use crate::cli::runtime::runtime;
+use crate::cli::{exit_code, output};
 use cluster_api::api_group::ApiGroup;
 use operator::install::move_resources::GroupMigration;
 

@@ -1,6 +1,6 @@
 //! Implements `etcd-lifeboat operator`.
 
-use crate::cli::exit_code;
+use crate::cli::exit_code::{self, usage_error};
 use crate::cli::flags::secure_metrics::SecureMetricsArgs;
 use crate::cli::logging::{self, LogFormat};
 use crate::cli::output;
@@ -109,13 +109,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             StorageMode::parse(&args.storage).map_err(|problem| format!("--storage: {problem}"))?;
         Ok((gate, chosen, layout, storage))
     });
-    let (automated_backup, controllers, layout, storage) = match checked {
-        Ok(checked) => checked,
-        Err(problem) => {
-            output::error(&problem);
-            return Ok(exit_code::USAGE);
-        }
-    };
+    let (automated_backup, controllers, layout, storage) = checked.map_err(usage_error)?;
     logging::start(args.log_format);
     let identity = args.identity.unwrap_or_else(|| {
         let name = rustix::system::uname();
@@ -156,7 +150,6 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     }
 }
 
-/// Returns whether `FEATURE_GATE` is enabled.
 fn parse_feature_gates(gates: &str) -> Result<bool, String> {
     let mut on = true;
     for gate in gates

@@ -1,6 +1,6 @@
 //! Implements `etcd-lifeboat prune`.
 
-use crate::cli::exit_code;
+use crate::cli::exit_code::{self, usage_error};
 use crate::cli::flags::retention::{DEFAULT_MAX_BACKUPS, RetentionArgs, RetentionTypeArg};
 use crate::cli::output::{self, Format};
 use policy::retention::rules::RetentionLimit;
@@ -58,27 +58,16 @@ pub(crate) struct Args {
 struct PruneResult {
     kept: Vec<String>,
     removed: Vec<String>,
-    /// The reason for each removal, by backup name.
     reasons: BTreeMap<String, String>,
 }
 
-/// Returns `None` after printing a usage error.
-fn parse_policy(args: &Args) -> Option<RetentionLimit> {
-    let Some(kind) = args.kind else {
-        return Some(RetentionLimit::None);
-    };
-    match args.retention.policy(kind, DEFAULT_MAX_BACKUPS) {
-        Ok(policy) => Some(policy),
-        Err(problem) => {
-            output::error(&problem);
-            None
-        }
-    }
-}
-
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
-    let Some(policy) = parse_policy(&args) else {
-        return Ok(exit_code::USAGE);
+    let policy = match args.kind {
+        Some(kind) => args
+            .retention
+            .policy(kind, DEFAULT_MAX_BACKUPS)
+            .map_err(usage_error)?,
+        None => RetentionLimit::None,
     };
     let repository = Repository::open_as_owner(&args.backup_path)?;
     let request = match &args.forget {
@@ -121,9 +110,5 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     for problem in &problems {
         output::error(problem);
     }
-    Ok(if problems.is_empty() {
-        exit_code::SUCCESS
-    } else {
-        exit_code::FAILURE
-    })
+    Ok(exit_code::success_if(problems.is_empty()))
 }

@@ -1,6 +1,6 @@
 //! Implements `kubectl lifeboat backup`, which a `Backup`'s CronJob runs as `request-backup`.
 
-use crate::cli::exit_code;
+use crate::cli::exit_code::{self, usage_error};
 use crate::cli::flags::cluster::ClusterArgs;
 use crate::cli::output;
 use crate::cli::runtime::runtime;
@@ -55,8 +55,9 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         (Some(name), Some(uid)) => Some(OwnerJob { name, uid }),
         (None, None) => None,
         _ => {
-            output::error("--job-name and --job-uid must be used together");
-            return Ok(exit_code::USAGE);
+            return Err(usage_error(
+                "--job-name and --job-uid must be used together",
+            ));
         }
     };
     let is_for_a_person = owner.is_none() && args.pvc_name.is_empty();
@@ -86,9 +87,10 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         })?;
         // The user may assume that the backup is uploaded immediately. The reminder is skipped
         // without permission to read NodeBackups.
-        let url = match is_for_a_person {
-            true => offsite_url(&client).await,
-            false => None,
+        let url = if is_for_a_person {
+            offsite_url(&client).await
+        } else {
+            None
         };
         anyhow::Ok((requested, url))
     })?;

@@ -1,7 +1,7 @@
 //! Implements `etcd-lifeboat restore`.
 
 use crate::cli::backup_source::{ResolvedSource, SourceArgs};
-use crate::cli::exit_code;
+use crate::cli::exit_code::{self, usage_error};
 use crate::cli::flags::point_in_time::RollForwardArgs;
 use crate::cli::flags::revision_bump::{BumpArgs, parse_bump};
 use crate::cli::output::{self, Format};
@@ -172,27 +172,14 @@ struct RestoreResult {
 }
 
 pub(crate) fn run(mut args: Args) -> anyhow::Result<u8> {
-    let usage = |problem: String| {
-        output::error(&problem);
-        Ok(exit_code::USAGE)
-    };
-    let bump = match parse_bump(&args.bump) {
-        Ok(bump) => bump,
-        Err(problem) => return usage(problem),
-    };
-    let moment = match args.moment.point_in_time() {
-        Ok(moment) => moment,
-        Err(problem) => return usage(problem),
-    };
+    let bump = parse_bump(&args.bump).map_err(usage_error)?;
+    let moment = args.moment.point_in_time().map_err(usage_error)?;
     let (source, point) = args.find_source(moment)?;
     let chosen = &source.chosen;
     if args.to_snapshot.is_some() {
         return write_snapshot_file(&args, chosen, (moment, point), bump);
     }
-    let (settings, advertised) = match args.settings(chosen, point, bump) {
-        Ok(settings) => settings,
-        Err(problem) => return usage(problem),
-    };
+    let (settings, advertised) = args.settings(chosen, point, bump).map_err(usage_error)?;
     let started = Instant::now();
     let bar = TerminalProgress::new();
     let now = Timestamp::now();
@@ -220,18 +207,15 @@ pub(crate) fn run(mut args: Args) -> anyhow::Result<u8> {
     for caveat in caveats.iter().flatten().flatten() {
         bar.print(&output::one_line(&format!("note: {caveat}")));
     }
-    let (proof, restored) = match args.plan {
-        true => {
-            // A corrupt backup also breaks change log replay, so report the corruption first.
-            let proof = plan.verify_source(&bar).map_err(other)?;
-            caveats.transpose()?;
-            (proof, None)
-        }
-        false => {
-            let restored = restore(&plan, now, &bar).map_err(other)?;
-            record_in_logbook(&args.backup_path, &plan);
-            (restored.proof, Some(restored))
-        }
+    let (proof, restored) = if args.plan {
+        // A corrupt backup also breaks change log replay, so report the corruption first.
+        let proof = plan.verify_source(&bar).map_err(other)?;
+        caveats.transpose()?;
+        (proof, None)
+    } else {
+        let restored = restore(&plan, now, &bar).map_err(other)?;
+        record_in_logbook(&args.backup_path, &plan);
+        (restored.proof, Some(restored))
     };
     bar.finish();
     // A dry run hides its random ID, because the real restore generates a different one.
@@ -349,8 +333,8 @@ fn render_result(plan: &RestorePlan, result: &RestoreResult) -> String {
             "disk space".into(),
             format!(
                 "{} required, {} free",
-                output::bytes(result.needed_bytes),
-                output::bytes(result.free_bytes)
+                output::size(result.needed_bytes),
+                output::size(result.free_bytes)
             ),
         ],
     ];
@@ -396,11 +380,10 @@ fn write_snapshot_file(
         return Ok(exit_code::USAGE);
     };
     if bump == RevisionBump::None && moment.is_none() && !args.newest {
-        output::error(
+        return Err(usage_error(
             "--to-snapshot requires --bump-revision, --bump-to-revision, --at or \
              --at-revision; otherwise the new snapshot would be identical to the original",
-        );
-        return Ok(exit_code::USAGE);
+        ));
     }
     let bar = TerminalProgress::new();
     let mut source = restore::RestoreSource::open(&chosen.path)?;

@@ -1,9 +1,8 @@
 //! Implements `etcd-lifeboat runbook` and `kubectl lifeboat runbook`.
 
-use crate::cli::exit_code;
 use crate::cli::flags::cluster::ClusterArgs;
-use crate::cli::output;
 use crate::cli::runtime::runtime;
+use crate::cli::{exit_code, output};
 use anyhow::{Context, anyhow, ensure};
 use clap::ValueEnum;
 use cluster_client::status::runbook::{read_runbook_inputs, record_generated};

@@ -1,6 +1,6 @@
 //! Implements `etcd-lifeboat send-backup`, which `export` runs on a node.
 
-use crate::cli::exit_code;
+use crate::cli::exit_code::{self, usage_error};
 use crate::cli::output;
 use repository::directory::{DEFAULT_ROOT, Repository, describe_imported};
 use repository::transfer::send_backup;
@@ -26,10 +26,9 @@ pub(crate) struct Args {
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let out = std::io::stdout();
     if out.is_terminal() {
-        output::error(
+        return Err(usage_error(
             "cannot write a tar archive to a terminal: redirect the output to a file or a pipe",
-        );
-        return Ok(exit_code::USAGE);
+        ));
     }
     let repository = Repository::open_as_owner(&args.backup_path)?;
     let mut skipped = repository.entries()?;

@@ -1,6 +1,6 @@
 //! Implements `etcd-lifeboat sidecar`.
 
-use crate::cli::exit_code;
+use crate::cli::exit_code::{self, usage_error};
 use crate::cli::output;
 use anyhow::Context;
 use disk::regular_file::read_small;
@@ -37,12 +37,11 @@ pub(crate) struct Args {
 
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     if args.image.is_empty() || args.image.contains(char::is_whitespace) {
-        output::error(&format!(
+        return Err(usage_error(format!(
             "--image {:?} is not a valid image reference: use a name such as \
              registry.example/etcd-lifeboat:0.1.0",
             args.image
-        ));
-        return Ok(exit_code::USAGE);
+        )));
     }
     let printed = match args.manifest {
         None => kubeadm_patch(&args.image),

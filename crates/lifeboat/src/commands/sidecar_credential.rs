@@ -1,9 +1,8 @@
 //! Implements `etcd-lifeboat sidecar-credential`.
 
-use crate::cli::exit_code;
 use crate::cli::flags::cluster::ClusterArgs;
-use crate::cli::output;
 use crate::cli::runtime::runtime;
+use crate::cli::{exit_code, output};
 use cluster_client::names::default_namespace;
 use repository::directory::DEFAULT_ROOT;
 use server::NodeCredential;

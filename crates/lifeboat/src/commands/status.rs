@@ -7,10 +7,8 @@ use crate::cli::output::{self, Format};
 use crate::cli::runtime::runtime;
 use anyhow::anyhow;
 use cluster_api::resources::OffsiteStatus;
-use cluster_client::status::overview;
-use cluster_client::status::overview::{ClusterOverview, NodeOverview};
-use cluster_client::status::runbook;
-use cluster_client::status::runbook::RunbookStatus;
+use cluster_client::status::overview::{self, ClusterOverview, NodeOverview};
+use cluster_client::status::runbook::{self, RunbookStatus};
 use cluster_client::status::write_check;
 use jiff::Timestamp;
 use kube::Client;
@@ -78,11 +76,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     for warning in &overview.warnings {
         output::note(warning);
     }
-    Ok(if overview.ok {
-        exit_code::SUCCESS
-    } else {
-        exit_code::FAILURE
-    })
+    Ok(exit_code::success_if(overview.ok))
 }
 
 /// Runs `kubectl lifeboat list`, which shows the backups of all nodes.
@@ -208,7 +202,7 @@ fn format_last_upload(offsite: &OffsiteStatus, now: Timestamp) -> String {
 }
 
 fn size(bytes: i64) -> String {
-    output::bytes(u64::try_from(bytes).unwrap_or_default())
+    output::size(u64::try_from(bytes).unwrap_or_default())
 }
 
 fn format_age(time: &str, now: Timestamp) -> String {

@@ -1,9 +1,8 @@
 //! Implements `kubectl lifeboat support-bundle`.
 
-use crate::cli::exit_code;
 use crate::cli::flags::cluster::ClusterArgs;
-use crate::cli::output;
 use crate::cli::runtime::runtime;
+use crate::cli::{exit_code, output};
 use cluster_client::support_bundle::SupportBundle;
 use jiff::Timestamp;
 use std::path::PathBuf;

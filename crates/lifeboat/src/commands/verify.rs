@@ -1,7 +1,7 @@
 //! Implements `etcd-lifeboat verify`.
 
 use crate::cli::backup_source::{ResolvedSource, SourceArgs};
-use crate::cli::exit_code;
+use crate::cli::exit_code::{self, usage_error};
 use crate::cli::flags::connection::ConnectionArgs;
 use crate::cli::output::{self, Format};
 use crate::cli::progress_bar::TerminalProgress;
@@ -68,13 +68,7 @@ enum LevelArg {
 }
 
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
-    let (options, against) = match args.options() {
-        Ok(found) => found,
-        Err(problem) => {
-            output::error(&problem);
-            return Ok(exit_code::USAGE);
-        }
-    };
+    let (options, against) = args.options().map_err(usage_error)?;
     let source = args.find_source()?;
     let path = source
         .as_ref()
@@ -93,11 +87,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         Format::Table => format_report(&report.file.display().to_string(), &report),
     };
     output::print(&text);
-    Ok(if report.ok {
-        exit_code::SUCCESS
-    } else {
-        exit_code::FAILURE
-    })
+    Ok(exit_code::success_if(report.ok))
 }
 
 impl Args {

@@ -1,6 +1,6 @@
 //! Implements `etcd-lifeboat volume-server`, which runs in the pod that mounts a node's volume.
 
-use crate::cli::exit_code;
+use crate::cli::exit_code::{self, usage_error};
 use crate::cli::flags::retention::{RetentionArgs, RetentionTypeArg};
 use crate::cli::logging::{self, LogFormat};
 use crate::cli::output;
@@ -54,13 +54,10 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
-    let policy = match args.retention.policy(args.kind, DEFAULT_MAX_BACKUPS) {
-        Ok(policy) => policy,
-        Err(problem) => {
-            output::error(&problem);
-            return Ok(exit_code::USAGE);
-        }
-    };
+    let policy = args
+        .retention
+        .policy(args.kind, DEFAULT_MAX_BACKUPS)
+        .map_err(usage_error)?;
     if !args.volume_path.is_dir() {
         output::error(&format!(
             "--volume-path {}: no such directory; mount the volume there first",

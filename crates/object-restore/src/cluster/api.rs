@@ -1,6 +1,6 @@
 //! Reads and writes objects of any kind through the API server, with the user's permissions.
 
-use crate::plan::ObjectId;
+use crate::plan::{ObjectId, str_at};
 use kube::Client;
 use kube::api::{
     DeleteParams, GetParams, ListParams, Patch, PatchParams, PostParams, Preconditions,
@@ -9,9 +9,10 @@ use kube::core::Request;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
+type BuiltRequest = Result<http::Request<Vec<u8>>, kube::core::request::Error>;
+
 pub(super) const FIELD_MANAGER: &str = "etcd-lifeboat";
 
-/// Selects between a real write and a server-side dry run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum WriteMode {
     Write,
@@ -33,13 +34,6 @@ pub struct DynamicClient {
     versions: BTreeMap<String, BTreeMap<String, ServedResource>>,
 }
 
-fn str_field<'v>(object: &'v Value, field: &str) -> &'v str {
-    object
-        .get(field)
-        .and_then(Value::as_str)
-        .unwrap_or_default()
-}
-
 pub(super) fn is_not_found(error: &kube::Error) -> bool {
     matches!(error, kube::Error::Api(status) if status.code == 404)
 }
@@ -57,8 +51,8 @@ fn not_served(object: &Value) -> kube::Error {
     let message = format!(
         "the API server does not serve kind {} in {}; either its CRD is not installed or this \
          Kubernetes version does not support it",
-        str_field(object, "kind"),
-        str_field(object, "apiVersion")
+        str_at(object, "/kind"),
+        str_at(object, "/apiVersion")
     );
     kube::Error::Api(
         kube::core::Status::failure(&message, "NotServed")
@@ -82,10 +76,13 @@ impl DynamicClient {
     }
 
     async fn get_list(&self, path: &str) -> Result<Value, kube::Error> {
-        let request = Request::new(path).list(&ListParams::default());
-        self.client
-            .request(request.map_err(kube::Error::BuildRequest)?)
+        self.request(Request::new(path).list(&ListParams::default()))
             .await
+    }
+
+    async fn request(&self, built: BuiltRequest) -> Result<Value, kube::Error> {
+        let request = built.map_err(kube::Error::BuildRequest)?;
+        self.client.request(request).await
     }
 
     async fn discover_kinds(
@@ -99,12 +96,12 @@ impl DynamicClient {
             };
             let resources = answer.get("resources").and_then(Value::as_array);
             let kinds = resources.into_iter().flatten().filter_map(|one| {
-                let plural = str_field(one, "name");
+                let plural = str_at(one, "/name");
                 let served = ServedResource {
                     plural: plural.into(),
                     is_namespaced: one.get("namespaced") == Some(&Value::Bool(true)),
                 };
-                (!plural.contains('/')).then(|| (str_field(one, "kind").to_string(), served))
+                (!plural.contains('/')).then(|| (str_at(one, "/kind").to_string(), served))
             });
             self.versions.insert(api_version.into(), kinds.collect());
         }
@@ -116,8 +113,8 @@ impl DynamicClient {
     /// the object to the preferred version.
     async fn collection_path(&mut self, object: &mut Value) -> Result<String, kube::Error> {
         let (mut api_version, kind) = (
-            str_field(object, "apiVersion").to_string(),
-            str_field(object, "kind").to_string(),
+            str_at(object, "/apiVersion").to_string(),
+            str_at(object, "/kind").to_string(),
         );
         let mut served = self.discover_kinds(&api_version).await?.get(&kind).cloned();
         if served.is_none()
@@ -155,8 +152,7 @@ impl DynamicClient {
         };
         let name = ObjectId::from_object(&object).name;
         let request = Request::new(place).get(&name, &GetParams::default());
-        let request = request.map_err(kube::Error::BuildRequest)?;
-        match self.client.request::<Value>(request).await {
+        match self.request(request).await {
             Err(error) if is_not_found(&error) => Ok(None),
             found => found.map(Some),
         }
@@ -202,11 +198,8 @@ impl DynamicClient {
         }
     }
 
-    async fn send(
-        &self,
-        mut request: http::Request<Vec<u8>>,
-        how: WriteMode,
-    ) -> Result<Value, kube::Error> {
+    async fn send(&self, built: BuiltRequest, how: WriteMode) -> Result<Value, kube::Error> {
+        let mut request = built.map_err(kube::Error::BuildRequest)?;
         if how == WriteMode::TryStrictly {
             let uri = format!("{}&fieldValidation=Strict", request.uri());
             // Appending a parameter keeps the URI valid.
@@ -226,8 +219,7 @@ impl DynamicClient {
         let place = self.collection_path(&mut object).await?;
         let body = serde_json::to_vec(&object).map_err(kube::Error::SerdeError)?;
         let request = Request::new(place).create(&Self::params(how), body);
-        self.send(request.map_err(kube::Error::BuildRequest)?, how)
-            .await
+        self.send(request, how).await
     }
 
     pub(super) async fn replace(
@@ -240,8 +232,7 @@ impl DynamicClient {
         let name = ObjectId::from_object(&object).name;
         let body = serde_json::to_vec(&object).map_err(kube::Error::SerdeError)?;
         let request = Request::new(place).replace(&name, &Self::params(how), body);
-        self.send(request.map_err(kube::Error::BuildRequest)?, how)
-            .await
+        self.send(request, how).await
     }
 
     /// Applies a JSON merge patch.
@@ -258,9 +249,7 @@ impl DynamicClient {
             ..PatchParams::default()
         };
         let request = Request::new(place).patch(&name, &params, &Patch::Merge(patch));
-        self.client
-            .request(request.map_err(kube::Error::BuildRequest)?)
-            .await
+        self.request(request).await
     }
 
     /// Sets the status through the status subresource, or as a plain field if there is none.
@@ -279,8 +268,7 @@ impl DynamicClient {
             &PatchParams::default(),
             &Patch::Merge(&patch),
         );
-        let request = request.map_err(kube::Error::BuildRequest)?;
-        match self.client.request::<Value>(request).await {
+        match self.request(request).await {
             Err(error) if is_not_found(&error) => self.patch(object, &patch).await,
             patched => patched,
         }
@@ -300,7 +288,6 @@ impl DynamicClient {
             resource_version: part("resourceVersion"),
         });
         let request = Request::new(place).delete(&ObjectId::from_object(&object).name, &params);
-        let request = request.map_err(kube::Error::BuildRequest)?;
-        self.client.request::<Value>(request).await.map(|_| ())
+        self.request(request).await.map(|_| ())
     }
 }

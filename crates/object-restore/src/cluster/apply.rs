@@ -5,7 +5,7 @@ use super::event::{ObjectChangeKind, ObjectRestoreEvent, RestoreEventSink};
 use super::undo_file::{UndoFileHeader, UndoFileWriter, cluster_id};
 use super::write::{MAX_ATTEMPTS, WrittenObject, create, http_status, overwrite};
 use crate::plan::{
-    ObjectAction, ObjectId, ObjectRestorePlan, OverwritePolicy, PlanItem, UndoRecord,
+    ObjectAction, ObjectId, ObjectRestorePlan, OverwritePolicy, PlanItem, UndoRecord, array_items,
     merge_old_managers, service_account_patch,
 };
 use cluster_client::api_error_message;
@@ -17,7 +17,6 @@ use std::time::Duration;
 const CRD_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The result of [`apply`].
 #[derive(Debug, Default)]
 pub struct ApplyOutcome {
     pub created: usize,
@@ -107,13 +106,9 @@ async fn wait_for_crd(api: &mut DynamicClient, crd: &Value) {
     let deadline = tokio::time::Instant::now() + CRD_TIMEOUT;
     while tokio::time::Instant::now() < deadline {
         let live = api.get(crd).await.ok().flatten().unwrap_or_default();
-        let conditions = live
-            .pointer("/status/conditions")
-            .and_then(Value::as_array)
-            .cloned();
         let is_served =
             |condition: &Value| condition["type"] == "Established" && condition["status"] == "True";
-        if conditions.iter().flatten().any(is_served) {
+        if array_items(&live, "/status/conditions").any(is_served) {
             break;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -135,14 +130,15 @@ pub async fn apply(
         at: Timestamp::now(),
     };
     let mut undo_file = UndoFileWriter::begin(header, sink);
-    let (items, how) = (&plan.items, &plan.overwriting);
+    let items = &plan.items;
     let mut outcome = ApplyOutcome::default();
     let mut made: BTreeMap<ObjectId, Value> = BTreeMap::new();
-    let mut again = Vec::new();
-    for item in items {
-        if let Err(error) = apply_item(
+    let mut failed = Vec::new();
+    let mut attempt = async |item: &PlanItem| {
+        let policy = &plan.overwriting;
+        apply_item(
             api,
-            how,
+            policy,
             item,
             &mut outcome,
             &mut made,
@@ -150,28 +146,20 @@ pub async fn apply(
             sink,
         )
         .await
-        {
+    };
+    let mut again = Vec::new();
+    for item in items {
+        if let Err(error) = attempt(item).await {
             again.push((item, error));
         }
     }
     for (item, first) in again {
-        let taken = apply_item(
-            api,
-            how,
-            item,
-            &mut outcome,
-            &mut made,
-            &mut undo_file,
-            sink,
-        )
-        .await;
-        if taken.is_err() {
+        if attempt(item).await.is_err() {
             // The first error is more likely to be the root cause.
-            outcome
-                .failed
-                .push((item.id.clone(), api_error_message(&first)));
+            failed.push((item.id.clone(), api_error_message(&first)));
         }
     }
+    outcome.failed = failed;
     for item in items {
         if let Some(object) = made.get(&item.id).cloned() {
             match restore_deferred_fields(api, item, &object, &made).await {

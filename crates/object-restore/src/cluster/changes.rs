@@ -6,7 +6,6 @@ use kubernetes_objects::FieldChange;
 /// This annotation duplicates the other fields.
 const LAST_APPLIED: &str = "metadata.annotations[kubectl.kubernetes.io/last-applied-configuration]";
 
-/// The changes that a plan makes to an existing object.
 pub struct ObjectChanges {
     pub id: ObjectId,
     pub fields: Vec<FieldChange>,
@@ -37,9 +36,10 @@ impl ObjectChanges {
     pub fn shown_fields(&self) -> Vec<&FieldChange> {
         let is_other = |change: &&FieldChange| change.field != LAST_APPLIED;
         let others: Vec<_> = self.fields.iter().filter(is_other).collect();
-        match others.is_empty() {
-            true => self.fields.iter().collect(),
-            false => others,
+        if others.is_empty() {
+            self.fields.iter().collect()
+        } else {
+            others
         }
     }
 }

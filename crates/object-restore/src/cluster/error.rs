@@ -32,7 +32,6 @@ impl ObjectRestoreError {
     }
 }
 
-/// An error in writing or using an undo file.
 #[derive(Debug, thiserror::Error)]
 pub enum UndoFileError {
     #[error("HOME is not set")]

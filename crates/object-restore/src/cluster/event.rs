@@ -9,7 +9,6 @@ use text::causes::with_causes;
 use text::escape::one_line;
 use text::shell::ShellCommand;
 
-/// Receives events as they happen.
 pub type RestoreEventSink<'s> = &'s dyn Fn(ObjectRestoreEvent<'_>);
 
 #[derive(Debug, Clone, Copy)]

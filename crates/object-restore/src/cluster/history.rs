@@ -8,7 +8,6 @@ pub type HistoryError = Box<dyn std::error::Error + Send + Sync>;
 
 /// A source of past object states. `what` selects objects like the arguments of `kubectl get`.
 pub trait ObjectHistory {
-    /// Returns objects as they were at a point in time.
     fn get(
         &self,
         what: &[String],
@@ -35,14 +34,12 @@ pub enum PointInTime {
     BeforeDeletion,
 }
 
-/// The result of [`ObjectHistory::get`].
 pub struct PastObjects {
     pub objects: Vec<Value>,
     /// Messages about anything that could not be read.
     pub problems: Vec<String>,
 }
 
-/// The result of [`ObjectHistory::log`].
 #[derive(Default)]
 pub struct ObjectLog {
     /// The start of the change log.
@@ -51,7 +48,6 @@ pub struct ObjectLog {
     pub entries: Vec<ObjectLogEntry>,
 }
 
-/// One change to an object.
 pub struct ObjectLogEntry {
     /// The kind and the name, separated by a space.
     pub name: String,

@@ -4,7 +4,7 @@ use super::api::{DynamicClient, is_not_found};
 use super::error::ObjectRestoreError;
 use super::event::{ObjectRestoreEvent, RestoreEventSink};
 use super::write::http_status;
-use crate::plan::ObjectId;
+use crate::plan::{ObjectId, array_items};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -43,11 +43,8 @@ pub(super) async fn read_live(
                 ids.insert(id);
             }
             found => {
-                live.extend(
-                    found
-                        .map_err(ObjectRestoreError::read_live)?
-                        .map(|found| (id, found)),
-                );
+                let found = found.map_err(ObjectRestoreError::read_live)?;
+                live.extend(found.map(|found| (id, found)));
             }
         }
     }
@@ -78,16 +75,19 @@ pub(super) async fn read_live(
     Ok((live, forbidden))
 }
 
-/// Returns whether an object is a volume or may use one.
 fn needs_volumes(object: &Value) -> bool {
     let id = ObjectId::from_object(object);
-    let has_pods = ["/spec/template", "/spec/jobTemplate", "/spec/containers"];
     ["PersistentVolume", "PersistentVolumeClaim"].contains(&id.kind.as_str())
         || id.is_custom()
-        || has_pods.iter().any(|at| object.pointer(at).is_some())
+        || has_pods(object)
 }
 
-fn namespace_stub(name: &str) -> Value {
+fn has_pods(object: &Value) -> bool {
+    let pointers = ["/spec/template", "/spec/jobTemplate", "/spec/containers"];
+    pointers.iter().any(|at| object.pointer(at).is_some())
+}
+
+pub(super) fn namespace_stub(name: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}})
 }
 
@@ -114,12 +114,7 @@ async fn read_settled_namespace(
             return Ok(found);
         };
         if tokio::time::Instant::now() >= deadline {
-            let conditions = terminating
-                .pointer("/status/conditions")
-                .and_then(Value::as_array);
-            let reasons: Vec<_> = conditions
-                .into_iter()
-                .flatten()
+            let reasons: Vec<_> = array_items(terminating, "/status/conditions")
                 .filter(|condition| condition["status"] == "True")
                 .filter_map(|condition| condition["message"].as_str())
                 .collect();
@@ -148,10 +143,7 @@ async fn add_claims_and_scalers(
 ) -> Result<(), kube::Error> {
     let get_workloads: BTreeSet<_> = past
         .iter()
-        .filter(|object| {
-            let has_pods = ["/spec/template", "/spec/jobTemplate", "/spec/containers"];
-            has_pods.iter().any(|at| object.pointer(at).is_some())
-        })
+        .filter(|object| has_pods(object))
         .map(|object| ObjectId::from_object(object).namespace)
         .collect();
     for namespace in get_workloads {

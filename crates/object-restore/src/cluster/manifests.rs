@@ -1,7 +1,10 @@
 //! Turns the objects of a plan into manifests for a Git repository.
 
 use super::event::{ObjectRestoreEvent, RestoreEventSink};
-use crate::plan::{ObjectAction, ObjectId, ObjectRestorePlan, PlanItem, strip_server_fields};
+use crate::plan::{
+    ObjectAction, ObjectId, ObjectRestorePlan, PlanItem, array_items, remove_annotations,
+    strip_server_fields,
+};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
@@ -11,10 +14,7 @@ fn strip_assigned_values(object: &mut Value) {
         "deployment.kubernetes.io/revision",
         "kubectl.kubernetes.io/last-applied-configuration",
     ];
-    let annotations = object.pointer_mut("/metadata/annotations");
-    if let Some(annotations) = annotations.and_then(Value::as_object_mut) {
-        annotations.retain(|name, _| !ANNOTATIONS.contains(&name.as_str()));
-    }
+    remove_annotations(object, &ANNOTATIONS);
     let is_headless = object.pointer("/spec/clusterIP") == Some(&"None".into());
     let is_service = object.get("kind") == Some(&"Service".into());
     if let Some(spec) = object.get_mut("spec").and_then(Value::as_object_mut)
@@ -68,8 +68,7 @@ pub fn export_manifests(
             continue;
         };
         // The owner recreates such objects, as a Deployment does its ReplicaSets.
-        let owners = object.pointer("/metadata/ownerReferences");
-        let mut owners = owners.and_then(Value::as_array).into_iter().flatten();
+        let mut owners = array_items(&object, "/metadata/ownerReferences");
         if owners.any(|owner| owner["controller"] == true) {
             all.push(skipped(&item.id, Some("managed by a controller")));
             continue;

@@ -29,14 +29,12 @@ pub struct PlanOptions<'o> {
     pub keep_originals: bool,
 }
 
-/// A plan that the API server has validated.
 pub struct ValidatedRestorePlan {
     pub plan: ObjectRestorePlan,
     /// The live objects that the plan is based on.
     pub live: BTreeMap<ObjectId, Value>,
     /// The past objects, without the plan's edits.
     pub originals: Option<Vec<Value>>,
-    /// The changes to existing objects.
     pub changes: Vec<ObjectChanges>,
     /// The number of objects not validated because their namespace or kind does not exist yet.
     pub unvalidated: usize,

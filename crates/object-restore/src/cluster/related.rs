@@ -3,7 +3,7 @@
 
 use super::error::ObjectRestoreError;
 use super::history::{ObjectHistory, PointInTime};
-use crate::plan::{ObjectId, possibly_retained_volumes, uses_claim};
+use crate::plan::{ObjectId, array_items, possibly_retained_volumes, uses_claim};
 use jiff::Timestamp;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,8 +41,7 @@ pub async fn add_custom_resource_data(
         };
         let is_owned = |object: &Value| {
             let id = ObjectId::from_object(object);
-            let owners = object.pointer("/metadata/ownerReferences");
-            let owners = owners.and_then(Value::as_array).into_iter().flatten();
+            let owners = array_items(object, "/metadata/ownerReferences");
             let mut owners = owners.flat_map(|owner| id.owner_candidates(owner));
             owners.any(|owner| ids.contains(&owner))
         };

@@ -3,8 +3,9 @@
 use super::api::DynamicClient;
 use super::error::ObjectRestoreError;
 use super::event::{ObjectRestoreEvent, RestoreEventSink};
+use super::live::namespace_stub;
 use crate::plan::{ObjectAction, ObjectId, ObjectRestoreOptions, build_restore_plan};
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use text::shell::ShellCommand;
 
@@ -15,10 +16,7 @@ async fn volumes_at_risk(
     api: &mut DynamicClient,
     past: &[Value],
 ) -> Result<Vec<(Value, Value)>, kube::Error> {
-    let is = |object: &Value, kind: &str| {
-        let id = ObjectId::from_object(object);
-        id.kind == kind && id.group.is_empty()
-    };
+    let is = |object: &Value, kind: &str| ObjectId::from_object(object).is("", kind);
     let claims = past.iter().filter(|object| is(object, CLAIM_KIND));
     let namespaces: BTreeSet<_> = claims
         .map(|claim| ObjectId::from_object(claim).namespace)
@@ -26,9 +24,7 @@ async fn volumes_at_risk(
     let mut ending = BTreeSet::new();
     let mut live = BTreeMap::new();
     for name in namespaces {
-        let namespace =
-            json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
-        let namespace = api.get(&namespace).await?.unwrap_or_default();
+        let namespace = api.get(&namespace_stub(&name)).await?.unwrap_or_default();
         let Some(since) = namespace.pointer("/metadata/deletionTimestamp") else {
             continue;
         };

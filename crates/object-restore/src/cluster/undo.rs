@@ -8,7 +8,8 @@ use super::history::{ObjectHistory, PointInTime};
 use super::undo_file::{self, UndoProgress, cluster_id};
 use super::write::{MAX_ATTEMPTS, WrittenObject, http_status, restore_field_ownership};
 use crate::plan::{
-    ObjectAction, ObjectId, ObjectRestorePlan, UndoRecord, required_objects, undo_change,
+    ObjectAction, ObjectId, ObjectRestorePlan, UndoRecord, array_items, required_objects,
+    undo_change,
 };
 use cluster_client::api_error_message;
 use jiff::Timestamp;
@@ -28,7 +29,6 @@ struct PendingRevert {
 
 #[derive(Default)]
 pub struct UndoPlan {
-    /// When the restore was performed.
     pub restored_at: Timestamp,
     /// The objects that the restore created, in reverse order so that dependents are deleted first.
     pub delete: Vec<UndoRecord>,
@@ -49,7 +49,6 @@ impl UndoPlan {
     }
 }
 
-/// The result of [`undo`].
 #[derive(Debug)]
 pub struct UndoOutcome {
     pub deleted: usize,
@@ -101,8 +100,7 @@ async fn owners_of_claims(
     let mut owners = BTreeSet::new();
     while let Some(object) = waiting.pop() {
         let namespace = object.pointer("/metadata/namespace").cloned();
-        let references = object.pointer("/metadata/ownerReferences");
-        for reference in references.and_then(Value::as_array).into_iter().flatten() {
+        for reference in array_items(&object, "/metadata/ownerReferences") {
             // A PVC that a pod owns holds only ephemeral data.
             let uid = reference.get("uid").and_then(Value::as_str);
             let Some(uid) = uid.filter(|_| reference["kind"] != "Pod") else {
@@ -165,11 +163,8 @@ async fn classify(
     let mut plan = UndoPlan::default();
     let mut live = BTreeMap::new();
     for one in &done {
-        if let Some(found) = api
-            .get(&one.object)
-            .await
-            .map_err(ObjectRestoreError::read_live)?
-        {
+        let found = api.get(&one.object).await;
+        if let Some(found) = found.map_err(ObjectRestoreError::read_live)? {
             live.insert(one.id(), found);
         }
     }
@@ -350,11 +345,8 @@ pub async fn plan_undo(
     (plan.undo_file, plan.restored_at) = (path, header.at);
     for one in std::mem::take(&mut plan.change) {
         let id = one.done.id();
-        if let Some(live) = api
-            .get(&one.done.object)
-            .await
-            .map_err(ObjectRestoreError::read_live)?
-        {
+        let live = api.get(&one.done.object).await;
+        if let Some(live) = live.map_err(ObjectRestoreError::read_live)? {
             let goes = undo_change(&one.before, &one.after, &live);
             let replicas = |of: &Value| of.pointer("/spec/replicas").cloned();
             let reason = if goes != live {
@@ -476,9 +468,10 @@ async fn revert_change(
         let object = undo_change(&change.before, &change.after, &live);
         if object == live {
             let replicas = |of: &Value| of.pointer("/spec/replicas").cloned();
-            return Ok(match replicas(&change.before) == replicas(&live) {
-                true => Ok(()),
-                false => Err(REPLICAS_UNCHANGED.into()),
+            return Ok(if replicas(&change.before) == replicas(&live) {
+                Ok(())
+            } else {
+                Err(REPLICAS_UNCHANGED.into())
             });
         }
         tries += 1;

@@ -65,16 +65,14 @@ pub(super) async fn validate(
                         kept: merged.kept,
                     };
                     item.notes.extend(written.notes);
-                    match changes.fields.is_empty() {
-                        true if item.notes.is_empty() => {
-                            item.action = ObjectAction::LeaveOut("unchanged".into());
-                        }
-                        true => item.action = ObjectAction::LeaveOut(item.notes.join("; ")),
-                        false => {
-                            item.notes.extend(missed_run_warning(&changes));
-                            item.notes.push(changes.summary());
-                            all.push(changes);
-                        }
+                    if !changes.fields.is_empty() {
+                        item.notes.extend(missed_run_warning(&changes));
+                        item.notes.push(changes.summary());
+                        all.push(changes);
+                    } else if item.notes.is_empty() {
+                        item.action = ObjectAction::LeaveOut("unchanged".into());
+                    } else {
+                        item.action = ObjectAction::LeaveOut(item.notes.join("; "));
                     }
                 })
             }

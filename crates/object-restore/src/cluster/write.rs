@@ -38,7 +38,6 @@ fn rejected_fields(error: &kube::Error) -> Vec<String> {
     fields
 }
 
-/// Extracts the unknown fields from a strict decoding error.
 fn unknown_fields(error: &kube::Error) -> Option<String> {
     let kube::Error::Api(status) = error else {
         return None;
@@ -57,9 +56,10 @@ async fn write(
 ) -> Result<WrittenObject, kube::Error> {
     let mut object = object.clone();
     let mut notes = Vec::new();
-    let mut how = match is_dry {
-        true => WriteMode::TryStrictly,
-        false => WriteMode::Write,
+    let mut how = if is_dry {
+        WriteMode::TryStrictly
+    } else {
+        WriteMode::Write
     };
     loop {
         let written = match live {

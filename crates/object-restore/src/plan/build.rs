@@ -14,7 +14,7 @@ use super::volumes::{
 };
 use super::{kinds, operators, scalers};
 use crate::plan::database_bootstrap::remove_bootstrap_source;
-use crate::plan::object_id::{ObjectId, str_at};
+use crate::plan::object_id::{ObjectId, array_items, str_at};
 use crate::plan::options::ObjectRestoreOptions;
 use crate::plan::paused_workloads::{
     UnavailableClaims, WorkloadStart, autoscalers_to_pause, rebound_claims,
@@ -25,7 +25,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct ObjectRestorePlan {
-    /// Items in the order in which they are applied.
     pub items: Vec<PlanItem>,
     pub overwriting: OverwritePolicy,
 }
@@ -134,9 +133,10 @@ pub fn build_restore_plan(
                 }
                 (_, None, Some(account)) if id.is("", "ServiceAccount") && !wishes.overwrite => {
                     let patch = kinds::service_account_patch(&object);
-                    match kinds::contains_patch(account, &patch) {
-                        true => ObjectAction::LeaveOut("unchanged".into()),
-                        false => ObjectAction::Patch(patch),
+                    if kinds::contains_patch(account, &patch) {
+                        ObjectAction::LeaveOut("unchanged".into())
+                    } else {
+                        ObjectAction::Patch(patch)
                     }
                 }
                 (_, None, Some(found)) => {
@@ -166,9 +166,10 @@ pub fn build_restore_plan(
             notes,
             is_empty_volume: false,
             managed_fields: taken.managed_fields,
-            owners: match operators::adopts_only_unowned(&id, &taken.owners) {
-                true => Vec::new(),
-                false => taken.owners,
+            owners: if operators::adopts_only_unowned(&id, &taken.owners) {
+                Vec::new()
+            } else {
+                taken.owners
             },
             status: None,
             id,
@@ -215,7 +216,6 @@ pub fn build_restore_plan(
     plan
 }
 
-/// Decides what happens to the volume of each claim.
 fn decide_volume_outcomes(
     past: &[Value],
     live: &BTreeMap<ObjectId, Value>,
@@ -260,9 +260,7 @@ fn workload_owners(past: &[Value]) -> BTreeSet<ObjectId> {
     let owners = workloads
         .filter(|(id, _)| lasts(id))
         .flat_map(|(id, object)| {
-            let references = object.pointer("/metadata/ownerReferences");
-            let references = references.and_then(Value::as_array).into_iter().flatten();
-            references
+            array_items(object, "/metadata/ownerReferences")
                 .flat_map(|reference| id.owner_candidates(reference))
                 .collect::<Vec<_>>()
         });

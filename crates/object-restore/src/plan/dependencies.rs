@@ -1,17 +1,9 @@
 //! Finds the objects that a workload's pods need in order to start.
 
 use super::kinds::pod_spec;
-use crate::plan::object_id::{ObjectId, str_at};
+use crate::plan::object_id::{ObjectId, array_items, str_at};
 use serde_json::Value;
 use std::collections::BTreeSet;
-
-fn array_items<'v>(object: &'v Value, list: &str) -> impl Iterator<Item = &'v Value> {
-    object
-        .pointer(list)
-        .and_then(Value::as_array)
-        .into_iter()
-        .flatten()
-}
 
 /// Returns the ConfigMaps, Secrets and ServiceAccount that a workload's pods require.
 #[must_use]
@@ -25,61 +17,33 @@ pub fn required_objects(workload: &Value) -> BTreeSet<ObjectId> {
         // Controllers create these in every namespace.
         let is_given = ["kube-root-ca.crt", "openshift-service-ca.crt"].contains(&name);
         if !name.is_empty() && !is_given {
-            found.insert(ObjectId {
-                group: String::new(),
-                kind: kind.into(),
-                namespace: namespace.clone(),
-                name: name.into(),
-            });
+            found.insert(ObjectId::core(kind, &namespace, name));
         }
     };
     add("ServiceAccount", str_at(pod, "/serviceAccountName"));
-    // Each entry is a pointer to the reference, its name field, and its kind.
-    let mut refer = |holder: &Value, places: &[(&str, &str, &str)]| {
-        for (place, field, kind) in places {
-            let reference = holder.pointer(place);
-            let is_needed = |one: &&Value| one.get("optional") != Some(&Value::Bool(true));
-            if let Some(reference) = reference.filter(is_needed) {
-                add(kind, str_at(reference, field));
-            }
+    // `place` is a pointer to the reference, and `field` to the name within it.
+    let mut refer = |holder: &Value, place: &str, field: &str, kind: &str| {
+        let is_needed = |one: &&Value| one.get("optional") != Some(&Value::Bool(true));
+        if let Some(reference) = holder.pointer(place).filter(is_needed) {
+            add(kind, str_at(reference, field));
         }
     };
     for volume in array_items(pod, "/volumes") {
-        refer(
-            volume,
-            &[
-                ("/configMap", "/name", "ConfigMap"),
-                ("/secret", "/secretName", "Secret"),
-            ],
-        );
+        refer(volume, "/configMap", "/name", "ConfigMap");
+        refer(volume, "/secret", "/secretName", "Secret");
         for source in array_items(volume, "/projected/sources") {
-            refer(
-                source,
-                &[
-                    ("/configMap", "/name", "ConfigMap"),
-                    ("/secret", "/name", "Secret"),
-                ],
-            );
+            refer(source, "/configMap", "/name", "ConfigMap");
+            refer(source, "/secret", "/name", "Secret");
         }
     }
     for container in array_items(pod, "/initContainers").chain(array_items(pod, "/containers")) {
         for source in array_items(container, "/envFrom") {
-            refer(
-                source,
-                &[
-                    ("/configMapRef", "/name", "ConfigMap"),
-                    ("/secretRef", "/name", "Secret"),
-                ],
-            );
+            refer(source, "/configMapRef", "/name", "ConfigMap");
+            refer(source, "/secretRef", "/name", "Secret");
         }
         for variable in array_items(container, "/env") {
-            refer(
-                variable,
-                &[
-                    ("/valueFrom/configMapKeyRef", "/name", "ConfigMap"),
-                    ("/valueFrom/secretKeyRef", "/name", "Secret"),
-                ],
-            );
+            refer(variable, "/valueFrom/configMapKeyRef", "/name", "ConfigMap");
+            refer(variable, "/valueFrom/secretKeyRef", "/name", "Secret");
         }
     }
     found

@@ -64,12 +64,12 @@ impl OverwritePolicy {
     ) -> Option<String> {
         if let Some(owner) = controlling_owner(live) {
             // Only built-in controllers are sure to regenerate the objects they own.
-            return match owner.is_custom() {
-                true if self.is_whole => None,
-                true => {
-                    Some("managed by another object (use --overwrite=all to revert anyway)".into())
-                }
-                false => Some("managed by another object".into()),
+            return if !owner.is_custom() {
+                Some("managed by another object".into())
+            } else if self.is_whole {
+                None
+            } else {
+                Some("managed by another object (use --overwrite=all to revert anyway)".into())
             };
         }
         if live.get("type").and_then(Value::as_str) == Some(HELM_RELEASE) {
@@ -80,17 +80,15 @@ impl OverwritePolicy {
         let merged = self.revert_object(old, fields.map_or(&[], Vec::as_slice), live);
         if merged.object == *live {
             let programs: BTreeSet<_> = merged.kept.iter().map(|kept| kept.by.as_str()).collect();
-            return Some(match programs.is_empty() {
-                true => "unchanged".into(),
-                false if programs.iter().all(|by| *by == BY_ADMINISTRATOR) => {
-                    "only the replica count differs. Reverting it could stop all pods or delete \
-                     PVCs, so scale down manually if needed"
-                        .into()
-                }
-                false => {
-                    let programs: Vec<_> = programs.into_iter().collect();
-                    format!("{MODIFIED_BY_PREFIX}{}", programs.join(" and "))
-                }
+            return Some(if programs.is_empty() {
+                "unchanged".into()
+            } else if programs.iter().all(|by| *by == BY_ADMINISTRATOR) {
+                "only the replica count differs. Reverting it could stop all pods or delete \
+                 PVCs, so scale down manually if needed"
+                    .into()
+            } else {
+                let programs: Vec<_> = programs.into_iter().collect();
+                format!("{MODIFIED_BY_PREFIX}{}", programs.join(" and "))
             });
         }
         let stays = "already present (use --overwrite to revert)";

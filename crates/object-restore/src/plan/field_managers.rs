@@ -77,7 +77,6 @@ pub(super) fn controllers_under<'o>(
     names.filter(|name| !name.is_empty() && !is_user_tool(name))
 }
 
-/// The kind of manager that owns a field.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) enum FieldOwner<'o> {
     Person,
@@ -103,7 +102,6 @@ struct ManagerEntry<'o> {
     fields: Option<&'o Map<String, Value>>,
 }
 
-/// The field managers at one path of an object.
 #[derive(Debug, Clone, Default)]
 pub(super) struct FieldManagers<'o>(Vec<ManagerEntry<'o>>);
 

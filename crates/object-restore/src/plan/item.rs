@@ -8,20 +8,16 @@ pub enum ObjectAction {
     Create,
     /// Reverts an existing object to its old content.
     Overwrite,
-    /// Applies a merge patch to an existing object.
     Patch(Value),
-    /// Skips the object for the given reason.
     LeaveOut(String),
 }
 
-/// An object and the action planned for it.
 #[derive(Debug, Clone, PartialEq)]
 pub struct PlanItem {
     pub id: ObjectId,
     pub action: ObjectAction,
     /// The object as it is sent to the API server.
     pub object: Value,
-    /// Notes to show to the user.
     pub notes: Vec<String>,
     /// Whether this is a claim that is restored without its data.
     pub is_empty_volume: bool,

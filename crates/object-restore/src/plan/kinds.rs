@@ -83,7 +83,6 @@ fn prepare_job(object: &mut Value) {
     }
 }
 
-/// The result of trying to stop a workload.
 pub(super) enum WorkloadStop {
     /// The workload is stopped, and this command starts it.
     By(String),

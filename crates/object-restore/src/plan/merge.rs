@@ -22,7 +22,6 @@ pub struct UnrevertedField {
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct RevertedObject {
-    /// The live object with its fields reverted.
     pub object: Value,
     pub kept: Vec<UnrevertedField>,
 }
@@ -187,10 +186,12 @@ impl FieldMerger {
         };
         if let (Some(old), Some(now)) = (object(old), object(live)) {
             let merged = self.merge_map(path, &old, &now, place);
-            return FieldChoice::Settled(match merged == now {
-                true => live.cloned(),
-                false if merged.is_empty() && !had_any => None,
-                false => Some(merged.into()),
+            return FieldChoice::Settled(if merged == now {
+                live.cloned()
+            } else if merged.is_empty() && !had_any {
+                None
+            } else {
+                Some(merged.into())
             });
         }
         let list = |value: Option<&Value>| match value {

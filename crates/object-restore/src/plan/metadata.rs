@@ -54,7 +54,7 @@ pub(super) fn strip_metadata(object: &mut Value) -> DeferredFields {
     taken
 }
 
-pub(super) fn remove_annotations(object: &mut Value, names: &[&str]) {
+pub(crate) fn remove_annotations(object: &mut Value, names: &[&str]) {
     let annotations = object.pointer_mut("/metadata/annotations");
     if let Some(annotations) = annotations.and_then(Value::as_object_mut) {
         annotations.retain(|name, _| !names.contains(&name.as_str()));

@@ -53,10 +53,12 @@ pub use gitops::{GitOpsWarning, gitops_warnings};
 pub use item::{ObjectAction, PlanItem};
 pub use kinds::service_account_patch;
 pub use merge::{RevertedObject, UnrevertedField};
-pub use object_id::ObjectId;
+pub use object_id::{ObjectId, str_at};
 pub use options::ObjectRestoreOptions;
 pub use ownership::{merge_old_managers, reassign_applied_fields};
 pub use services::drop_conflicting_allocation;
 pub use undo::undo_change;
 pub use undo_record::{UndoConflict, UndoRecord};
 pub use volumes::{possibly_retained_volumes, uses_claim};
+#[cfg(feature = "kubernetes")]
+pub(crate) use {metadata::remove_annotations, object_id::array_items};

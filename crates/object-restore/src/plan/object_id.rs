@@ -3,12 +3,18 @@
 use serde_json::Value;
 
 /// Returns the string at a JSON pointer, or `""` if there is none.
-pub(super) fn str_at<'v>(object: &'v Value, pointer: &str) -> &'v str {
+#[must_use]
+pub fn str_at<'v>(object: &'v Value, pointer: &str) -> &'v str {
     let value = object.pointer(pointer);
     value.and_then(Value::as_str).unwrap_or_default()
 }
 
-/// The group, kind, namespace and name of an object.
+/// Returns the items of the array at a JSON pointer, if there is one.
+pub(crate) fn array_items<'v>(object: &'v Value, pointer: &str) -> std::slice::Iter<'v, Value> {
+    let items = object.pointer(pointer).and_then(Value::as_array);
+    items.map(|items| items.iter()).unwrap_or_default()
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ObjectId {
     /// Empty for the core group.
@@ -30,13 +36,18 @@ impl ObjectId {
         }
     }
 
-    pub(super) fn for_volume(name: &str) -> Self {
+    /// Identifies an object in the core API group.
+    pub(super) fn core(kind: &str, namespace: &str, name: &str) -> Self {
         ObjectId {
             group: String::new(),
-            kind: "PersistentVolume".into(),
-            namespace: String::new(),
+            kind: kind.into(),
+            namespace: namespace.into(),
             name: name.into(),
         }
+    }
+
+    pub(super) fn for_volume(name: &str) -> Self {
+        Self::core("PersistentVolume", "", name)
     }
 
     /// Returns the two possible targets of an owner reference: namespaced and cluster-scoped.
@@ -56,7 +67,7 @@ impl ObjectId {
         self.group.contains('.') && !self.group.ends_with(".k8s.io")
     }
 
-    pub(super) fn is(&self, group: &str, kind: &str) -> bool {
+    pub(crate) fn is(&self, group: &str, kind: &str) -> bool {
         self.group == group && self.kind == kind
     }
 }

@@ -29,9 +29,10 @@ pub(super) fn blocked_by_missing_data(
     for (id, object) in &objects {
         let is_claim = id.is("", "PersistentVolumeClaim");
         let own = (id.namespace.clone(), id.name.clone());
-        let claim = match is_claim {
-            true => empty.get(&own).map(|(_, name)| name.as_str()),
-            false => first_used_claim(object, id, empty),
+        let claim = if is_claim {
+            empty.get(&own).map(|(_, name)| name.as_str())
+        } else {
+            first_used_claim(object, id, empty)
         };
         let Some(claim) = claim else { continue };
         let above = transitive_owners(id, &objects);
@@ -42,12 +43,7 @@ pub(super) fn blocked_by_missing_data(
             continue;
         };
         let waits = format!("{resource} must be restored first");
-        let claim_id = ObjectId {
-            group: String::new(),
-            kind: "PersistentVolumeClaim".into(),
-            namespace: id.namespace.clone(),
-            name: claim.into(),
-        };
+        let claim_id = ObjectId::core("PersistentVolumeClaim", &id.namespace, claim);
         for made in above.iter().chain([id, &claim_id]) {
             waiting.entry(made.clone()).or_insert_with(|| waits.clone());
         }
@@ -160,7 +156,6 @@ fn infer_owner(
         .map(|(other, _)| other.clone())
 }
 
-/// Returns the known transitive owners of an object.
 fn transitive_owners<'o>(
     id: &'o ObjectId,
     objects: &BTreeMap<ObjectId, &'o Value>,

@@ -7,9 +7,10 @@ type FieldSet = Map<String, Value>;
 
 /// Makes the implicit `.` of a leaf field explicit.
 fn normalize(fields: &FieldSet) -> FieldSet {
-    match fields.is_empty() {
-        true => Map::from_iter([(".".to_string(), json!({}))]),
-        false => fields.clone(),
+    if fields.is_empty() {
+        Map::from_iter([(".".to_string(), json!({}))])
+    } else {
+        fields.clone()
     }
 }
 

@@ -26,7 +26,6 @@ pub(super) struct UnavailableClaims {
     replaced: ClaimSet,
 }
 
-/// When a restored workload starts.
 #[derive(Debug, PartialEq)]
 pub(super) enum WorkloadStart {
     Now,

@@ -70,7 +70,6 @@ pub fn drop_conflicting_allocation(
     None
 }
 
-/// Returns the node port that `service` has for `port`.
 fn node_port(service: &Value, port: &Value) -> Option<Value> {
     let mut ports = service.pointer("/spec/ports")?.as_array()?.iter();
     let is_same = |own: &&Value| {

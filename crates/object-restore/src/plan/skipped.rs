@@ -33,7 +33,6 @@ const INFRASTRUCTURE_GROUPS: [&str; 10] = [
     "metal3.io",
 ];
 
-/// Lookups of other objects in the plan and the cluster.
 #[derive(Clone, Copy)]
 pub(super) struct ObjectLookups<'o> {
     /// Whether the Service with this name has a selector.

@@ -17,7 +17,6 @@ const BINDING_ANNOTATIONS: [&str; 5] = [
     "volume.kubernetes.io/selected-node",
 ];
 
-/// What happens to the volume of a claim.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum VolumeOutcome {
     /// The claim was not bound yet.
@@ -90,8 +89,8 @@ impl<'v> VolumeInventory<'v> {
         };
         if is_being_deleted(now) {
             let again = "Wait for the PVC to be deleted, then run this command again";
-            return match is_in_danger(new) {
-                true => VolumeOutcome::Waits {
+            return if is_in_danger(new) {
+                VolumeOutcome::Waits {
                     reason: format!(
                         "the PVC is being deleted, and the data on volume {new} will be lost \
                          when the last pod using it stops. To keep the data, set the volume's \
@@ -99,13 +98,14 @@ impl<'v> VolumeInventory<'v> {
                         retain_command(new)
                     ),
                     endangered: Some(new.into()),
-                },
-                false => VolumeOutcome::Waits {
+                }
+            } else {
+                VolumeOutcome::Waits {
                     reason: format!(
                         "the PVC is being deleted, but its data will be retained. {again}"
                     ),
                     endangered: None,
-                },
+                }
             };
         }
         if name == new {
@@ -129,9 +129,10 @@ impl<'v> VolumeInventory<'v> {
             }
             _ => return VolumeOutcome::Own,
         };
-        let lost = match is_in_danger(new) {
-            true => format!(". Deleting the PVC destroys any data on its new volume, {new}"),
-            false => String::new(),
+        let lost = if is_in_danger(new) {
+            format!(". Deleting the PVC destroys any data on its new volume, {new}")
+        } else {
+            String::new()
         };
         let delete = ShellCommand::new("kubectl delete pvc")
             .arg(str_at(claim, "/metadata/name"))
@@ -235,21 +236,22 @@ fn outcome_for_live_volume(claim: &Value, name: &str, volume: &Value) -> VolumeO
     }
     if is_being_deleted(volume) {
         let again = "Wait for the volume to be deleted, then run this command again";
-        return match has_retain_policy(volume) {
-            true => VolumeOutcome::Waits {
+        return if has_retain_policy(volume) {
+            VolumeOutcome::Waits {
                 reason: format!(
                     "volume {name} is being deleted, but its data will be retained. {again}"
                 ),
                 endangered: None,
-            },
-            false => VolumeOutcome::Waits {
+            }
+        } else {
+            VolumeOutcome::Waits {
                 reason: format!(
                     "volume {name} is being deleted, and its data will be lost. To keep the \
                      data, set the reclaim policy to Retain now ({}). {again}",
                     retain_command(name)
                 ),
                 endangered: Some(name.into()),
-            },
+            }
         };
     }
     let free = json!({"uid": null, "resourceVersion": null});

@@ -21,7 +21,6 @@ const ROUTINELY_DELETED: &[&str] = &[
     "persistentvolumes",
 ];
 
-/// A point in time resolved from a query.
 pub(super) struct ResolvedTime {
     pub(super) when: RequestedPoint,
     /// Whether several objects were deleted individually. Each may have changed between the first
@@ -80,9 +79,10 @@ pub(super) fn before_deletion(
             }
         }
     }
-    let wanted = match is_all || names.is_empty() {
-        true => vec![Vec::from_iter(kinds.into_iter().map(|one| one.kind)).join(",")],
-        false => names,
+    let wanted = if is_all || names.is_empty() {
+        vec![Vec::from_iter(kinds.into_iter().map(|one| one.kind)).join(",")]
+    } else {
+        names
     };
     let selection = source.selection(&of(wanted), RequestedPoint::Newest)?;
     let selects = |key: &[u8], value: &[u8]| {
@@ -109,10 +109,12 @@ pub(super) fn before_deletion(
                 .pointer("/metadata/annotations/helm.sh~1hook");
             Some(hook.is_some() || object.name.starts_with("sh.helm.release.v1."))
         };
-        match has_labels && !(is_all && is_owned() == Some(true)) {
-            false => DeletionRelevance::No,
-            true if is_all && is_of_helm() == Some(true) => DeletionRelevance::Beside,
-            true => DeletionRelevance::Yes,
+        if !has_labels || (is_all && is_owned() == Some(true)) {
+            DeletionRelevance::No
+        } else if is_all && is_of_helm() == Some(true) {
+            DeletionRelevance::Beside
+        } else {
+            DeletionRelevance::Yes
         }
     };
     let last = changes.before_last_deletions(&selection.prefixes(), &selects, false)?;

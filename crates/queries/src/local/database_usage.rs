@@ -11,7 +11,6 @@ const SECONDS_PER_DAY: u128 = 24 * 3600;
 const MIN_GROWTH_PERIOD: SignedDuration = SignedDuration::from_hours(12);
 
 impl DatabaseUsage {
-    /// Computes the usage from this node's verified backups.
     pub(super) fn from_backups(repository: &Repository) -> Result<Option<Self>, RepositoryError> {
         let entries = repository.entries_local_first()?;
         let records = entries.iter().filter_map(RepositoryEntry::metadata);

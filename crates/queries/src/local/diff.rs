@@ -11,7 +11,6 @@ use kubernetes_objects::stored::DecodedObject;
 use state_view::KeyChange;
 use std::ops::ControlFlow;
 
-/// The accumulated changes to one object during the period.
 struct ObjectDiff {
     object: ObjectIdentity,
     key: Vec<u8>,

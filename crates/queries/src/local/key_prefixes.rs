@@ -10,7 +10,6 @@ use state_view::{ChangeHistory, PastKeyValue, StateView};
 use std::cell::RefCell;
 use std::ops::ControlFlow;
 
-/// The maximum number of roots listed in a message.
 const MAX_LISTED_ROOTS: usize = 5;
 
 /// Checks an empty result, and fails if the objects are under other roots. `given` is the root that

@@ -55,7 +55,6 @@ impl LocalHistory {
         Self::new(HistorySource::Node(repository), options, warn)
     }
 
-    /// Reads one backup or snapshot file.
     pub fn from_snapshot(
         path: PathBuf,
         options: LocalHistoryOptions,
@@ -191,9 +190,10 @@ impl LocalHistory {
                 &|_, crd| {
                     let crd = stored::read(crd, 0).ok();
                     let resource = crd.and_then(|crd| ResourceType::from_crd(&crd.object));
-                    match resource.is_some_and(|resource| resource.is_named(name)) {
-                        true => DeletionRelevance::Yes,
-                        false => DeletionRelevance::No,
+                    if resource.is_some_and(|resource| resource.is_named(name)) {
+                        DeletionRelevance::Yes
+                    } else {
+                        DeletionRelevance::No
                     }
                 },
                 false,

@@ -20,7 +20,6 @@ pub enum RemoteError {
     NoUpgradeData,
 }
 
-/// A node that did not answer.
 #[derive(Debug, thiserror::Error)]
 #[error("{node}: {}", with_causes(.error))]
 pub struct NodeFailure {
@@ -28,7 +27,6 @@ pub struct NodeFailure {
     pub error: NodeError,
 }
 
-/// An error from querying one node.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
     #[error(transparent)]
@@ -54,7 +52,6 @@ pub enum NodeError {
     /// The server is too old for one of the flags. Contains its message.
     #[error("{0}")]
     UnsupportedArgument(String),
-    /// The command failed with this message.
     #[error("{0}")]
     Failed(String),
 }

@@ -101,9 +101,10 @@ fn incarnation_ends(histories: &[Vec<ResultLine>]) -> Vec<IncarnationEnd> {
 fn more_informative(one: ObjectChangeEvent, other: ObjectChangeEvent) -> ObjectChangeEvent {
     // A node that missed the previous state reports no fields. An earlier time is more accurate.
     let order = |event: &ObjectChangeEvent| (event.fields.is_empty(), !event.is_exact, event.at);
-    match order(&one) <= order(&other) {
-        true => one,
-        false => other,
+    if order(&one) <= order(&other) {
+        one
+    } else {
+        other
     }
 }
 

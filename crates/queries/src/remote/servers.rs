@@ -2,12 +2,13 @@
 //! controlled by the permission to exec into those pods, and appears in the cluster's audit log.
 
 use super::error::{NodeError, NodeFailure, RemoteError};
-use crate::result_line::{DID_NOT_EXIST, PROGRESS_PREFIX, ResultLine};
+use crate::result_line::{DID_NOT_EXIST, ResultLine};
 use crate::warning::{QueryWarning, WarningHandler};
 use cluster_client::names::HOST_BACKUP_DIR;
 use cluster_client::pods::exec::{ANSWER_WITHIN, CHUNK_BYTES, ExecError, Unsupported};
 use cluster_client::pods::{exec, servers};
 use futures::future::join_all;
+use host::memory::PROGRESS_PREFIX;
 use kube::Client;
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
@@ -18,10 +19,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 const MAX_LINE_BYTES: usize = 64 << 20;
 const MAX_STDERR_BYTES: usize = 4096;
 
-/// The backup servers of a cluster.
 pub struct BackupServers {
     pub client: Client,
-    /// Restricts queries to this node.
     pub node: Option<String>,
     pub warn: WarningHandler,
 }

@@ -4,7 +4,7 @@ pub(crate) mod terminal;
 
 use crate::cli::backup_source::SourceArgs;
 use crate::cli::color::Painter;
-use crate::cli::exit_code;
+use crate::cli::exit_code::{self, usage_error};
 use crate::cli::flags::connection::UserArgs;
 use crate::cli::flags::point_in_time::RollForwardArgs;
 use crate::cli::output::{self, Format};
@@ -224,37 +224,18 @@ impl Args {
 
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     if let Some(problem) = args.misplaced_flag() {
-        output::error(problem);
-        return Ok(exit_code::USAGE);
+        return Err(usage_error(problem));
     }
-    let user = match args.user.to_user() {
-        Ok(user) => user,
-        Err(problem) => {
-            output::error(&problem);
-            return Ok(exit_code::USAGE);
-        }
-    };
-    let moment = match args.moment.point_in_time() {
-        Ok(None) => None,
-        Ok(Some(_)) if args.backup.is_none() => {
-            output::error(
-                "--at and --at-revision can only be used with a BACKUP argument, such as `latest`",
-            );
-            return Ok(exit_code::USAGE);
-        }
-        Ok(moment) => moment,
-        Err(problem) => {
-            output::error(&problem);
-            return Ok(exit_code::USAGE);
-        }
-    };
-    let together = match args.multi_node_restore(random_restore_id()?) {
-        Ok(together) => together,
-        Err(problem) => {
-            output::error(&problem);
-            return Ok(exit_code::USAGE);
-        }
-    };
+    let user = args.user.to_user().map_err(usage_error)?;
+    let moment = args.moment.point_in_time().map_err(usage_error)?;
+    if moment.is_some() && args.backup.is_none() {
+        return Err(usage_error(
+            "--at and --at-revision can only be used with a BACKUP argument, such as `latest`",
+        ));
+    }
+    let together = args
+        .multi_node_restore(random_restore_id()?)
+        .map_err(usage_error)?;
     let backup = args.backup.as_deref();
     let backup = backup.map(|text| args.source.download_if_url(text, &args.backup_path, moment));
     let backup = backup.transpose()?;

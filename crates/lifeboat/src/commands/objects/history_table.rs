@@ -1,8 +1,7 @@
 //! Prints object changes as a table, a patch or JSON.
 
 use super::print::stream;
-use crate::cli::exit_code;
-use crate::cli::output;
+use crate::cli::{exit_code, output};
 use queries::LineSink;
 use queries::result_line::{ObjectChangeEvent, ResultLine, display_name};
 use serde_json::Value;
@@ -33,7 +32,14 @@ pub(super) fn print<E: Into<anyhow::Error>>(
     with_values: bool,
     query: impl FnOnce(LineSink<'_>) -> Result<(), E>,
 ) -> anyhow::Result<u8> {
-    let mut printer = LogPrinter::new(format, with_values);
+    let mut printer = LogPrinter {
+        format,
+        with_values,
+        has_printed: false,
+        rows: Vec::new(),
+        reasons: BTreeSet::new(),
+        reach: String::new(),
+    };
     stream(query, |line| {
         printer.print_line(line).map(ControlFlow::Continue)
     })?;
@@ -52,17 +58,6 @@ struct LogPrinter {
 }
 
 impl LogPrinter {
-    fn new(format: HistoryFormat, with_values: bool) -> Self {
-        LogPrinter {
-            format,
-            with_values,
-            has_printed: false,
-            rows: Vec::new(),
-            reasons: BTreeSet::new(),
-            reach: String::new(),
-        }
-    }
-
     fn print_line(&mut self, line: ResultLine) -> anyhow::Result<()> {
         match self.format {
             HistoryFormat::Json => {
@@ -101,7 +96,6 @@ impl LogPrinter {
         self.has_printed = true;
     }
 
-    /// Flushes the remaining output and returns the exit code.
     fn finish(mut self) -> u8 {
         match self.format {
             HistoryFormat::Json if self.has_printed => output::print("\n]\n"),
@@ -158,15 +152,16 @@ fn row(line: &ResultLine) -> Option<[String; 4]> {
                 .iter()
                 .map(|change| change.field.as_str())
                 .collect();
-            let what = match fields.is_empty() {
-                true => describe_change(event).to_string(),
-                false => fields.join(", "),
+            let what = if fields.is_empty() {
+                describe_change(event).to_string()
+            } else {
+                fields.join(", ")
             };
             Some([
                 format_time(event),
                 format_writer(event),
                 output::one_line(&display_name(&event.name)),
-                output::one_line(&truncate_cell(&what)),
+                output::one_line(&output::truncate(&what, MAX_CELL_CHARS)),
             ])
         }
         ResultLine::Gap { from, to, ended } => Some([
@@ -247,7 +242,6 @@ fn format_patch(line: &ResultLine) -> String {
     text
 }
 
-/// Formats a value with `sign` before each line.
 fn format_patch_value(sign: &str, value: Option<&Value>) -> String {
     let text = match value {
         None => return String::new(),
@@ -257,15 +251,9 @@ fn format_patch_value(sign: &str, value: Option<&Value>) -> String {
     let lines = text
         .lines()
         .map(|line| format!("    {sign} {}\n", output::one_line(line)));
-    match text.is_empty() {
-        true => format!("    {sign} \"\"\n"),
-        false => lines.collect(),
-    }
-}
-
-fn truncate_cell(text: &str) -> String {
-    match text.char_indices().nth(MAX_CELL_CHARS) {
-        Some((end, _)) => format!("{}…", text.get(..end).unwrap_or_default()),
-        None => text.into(),
+    if text.is_empty() {
+        format!("    {sign} \"\"\n")
+    } else {
+        lines.collect()
     }
 }

@@ -1,20 +1,18 @@
 //! Implements `kubectl lifeboat get`, `history`, `diff`, `top` and `upgrade-check`.
 
+use super::history_table::{self, HistoryFormat};
 use super::print::{self, ObjectOutputArgs};
 use super::top;
 use super::upgrade_check::{self, TargetVersionArgs, UpgradeFormat};
 use crate::cli::flags::cluster::ClusterArgs;
 use crate::cli::runtime::runtime;
-use crate::commands::objects::history_table;
-use crate::commands::objects::history_table::HistoryFormat;
 use crate::commands::objects::object_history::LogArgs;
 use crate::commands::objects::selector_args::{
     ObjectSelectorArgs, PointInTimeArgs, parse_optional_time,
 };
 use kube::Client;
-use queries::remote::{BackupServers, RemoteHistory, command};
-use queries::result_line::ResultLine;
-use queries::{ClusterHistory, DiffQuery, GetQuery, LogQuery};
+use queries::remote::{BackupServers, RemoteHistory};
+use queries::{ClusterHistory, DiffQuery, GetQuery};
 use tokio::runtime::Runtime;
 
 #[derive(Debug, clap::Args)]
@@ -131,45 +129,7 @@ pub(crate) struct UpgradeCheckArgs {
     nodes: NodeSelectionArgs,
 }
 
-fn get_query(
-    which: &ObjectSelectorArgs,
-    when: &PointInTimeArgs,
-    default_namespace: &str,
-) -> anyhow::Result<GetQuery> {
-    Ok(GetQuery {
-        objects: which.to_selector(default_namespace),
-        at: when.point_in_time()?,
-    })
-}
-
-/// Builds the command that gets objects on a node.
-pub(crate) fn get_command(
-    which: &ObjectSelectorArgs,
-    when: &PointInTimeArgs,
-    default_namespace: &str,
-) -> anyhow::Result<Vec<String>> {
-    Ok(command::get(&get_query(which, when, default_namespace)?))
-}
-
-/// Builds the command that lists all known changes to objects on a node.
-pub(crate) fn log_command(which: &ObjectSelectorArgs) -> Vec<String> {
-    command::log(&LogQuery {
-        objects: which.to_selector(""),
-        since: None,
-        limit: u16::MAX,
-        status: false,
-        sum: false,
-        until: None,
-    })
-}
-
 impl NodeSelectionArgs {
-    /// Returns a client and the context's namespace.
-    pub(crate) async fn connect(&self) -> anyhow::Result<(Client, String)> {
-        let (config, client) = self.cluster.config_and_client().await?;
-        Ok((client, config.default_namespace))
-    }
-
     pub(crate) fn servers(&self, client: &Client) -> BackupServers {
         BackupServers {
             client: client.clone(),
@@ -178,27 +138,21 @@ impl NodeSelectionArgs {
         }
     }
 
-    /// Runs a command on the nodes and returns the most complete answer.
-    pub(crate) async fn query_nodes(
-        &self,
-        client: &Client,
-        command: &[String],
-    ) -> anyhow::Result<Vec<ResultLine>> {
-        Ok(self.servers(client).ask(command).await?)
-    }
-
     /// Returns the cluster's history and the context's namespace.
     fn history<'r>(&self, runtime: &'r Runtime) -> anyhow::Result<(RemoteHistory<'r>, String)> {
-        let (client, namespace) = runtime.block_on(self.connect())?;
+        let (config, client) = runtime.block_on(self.cluster.config_and_client())?;
         let servers = self.servers(&client);
-        Ok((RemoteHistory { servers, runtime }, namespace))
+        Ok((RemoteHistory { servers, runtime }, config.default_namespace))
     }
 }
 
 pub(crate) fn get(args: GetArgs) -> anyhow::Result<u8> {
     let runtime = runtime()?;
     let (history, namespace) = args.nodes.history(&runtime)?;
-    let query = get_query(&args.which, &args.when, &namespace)?;
+    let query = GetQuery {
+        objects: args.which.to_selector(&namespace),
+        at: args.when.point_in_time()?,
+    };
     print::objects(&history, &query, args.show, args.which.is_single_object())
 }
 

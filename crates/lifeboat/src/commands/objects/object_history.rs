@@ -1,7 +1,6 @@
 //! Implements `etcd-lifeboat history`, which shows who changed objects and when.
 
-use crate::commands::objects::history_table;
-use crate::commands::objects::history_table::HistoryFormat;
+use super::history_table::{self, HistoryFormat};
 use crate::commands::objects::raw::key_history;
 use crate::commands::objects::raw::select::{RawArgs, key_range};
 use crate::commands::objects::selector_args::{

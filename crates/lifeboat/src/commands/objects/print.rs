@@ -1,7 +1,6 @@
 //! Prints objects in the formats of `kubectl get -o`.
 
-use crate::cli::exit_code;
-use crate::cli::output;
+use crate::cli::{exit_code, output};
 use anyhow::Context;
 #[cfg(feature = "kubernetes")]
 use anyhow::bail;
@@ -11,7 +10,7 @@ use jiff::{SpanRound, Timestamp, Unit};
 #[cfg(feature = "kubernetes")]
 use kubernetes_objects::jsonpath::JsonPathTemplate;
 use kubernetes_objects::last_writer;
-use object_restore::plan::strip_server_fields;
+use object_restore::plan::{str_at, strip_server_fields};
 use queries::result_line::{
     ResultLine, display_name, earlier_state_warning, incomplete_message, unknown_state_message,
 };
@@ -97,7 +96,6 @@ const MAX_TEMPLATE_BYTES: usize = 256 << 20;
 /// Rows are printed in batches of this size so that their columns align.
 const ROWS_PER_BATCH: usize = 500;
 
-/// Prints objects as they arrive.
 struct ObjectPrinter {
     format: ObjectFormat,
     is_clean: bool,
@@ -114,17 +112,12 @@ struct ObjectPrinter {
     exit_code: u8,
 }
 
-fn string_at<'v>(object: &'v Value, pointer: &str) -> &'v str {
-    let value = object.pointer(pointer);
-    value.and_then(Value::as_str).unwrap_or_default()
-}
-
 /// Returns the name in kubectl's form, such as `deployment.apps/web`.
 fn full_name(object: &Value) -> String {
-    let group = string_at(object, "/apiVersion").split_once('/');
+    let group = str_at(object, "/apiVersion").split_once('/');
     let group = group.map_or_else(String::new, |(group, _)| format!(".{group}"));
-    let kind = string_at(object, "/kind").to_lowercase();
-    format!("{kind}{group}/{}", string_at(object, "/metadata/name"))
+    let kind = str_at(object, "/kind").to_lowercase();
+    format!("{kind}{group}/{}", str_at(object, "/metadata/name"))
 }
 
 /// Formats an age with at most two units, such as `5d` or `3h20m`.
@@ -308,12 +301,10 @@ impl ObjectPrinter {
                 })
             }
             ObjectFormat::Table | ObjectFormat::Wide => {
-                let created = string_at(object, "/metadata/creationTimestamp")
-                    .parse()
-                    .ok();
+                let created = str_at(object, "/metadata/creationTimestamp").parse().ok();
                 let writer = last_writer(object);
                 let dash = || "-".to_string();
-                let namespace = string_at(object, "/metadata/namespace");
+                let namespace = str_at(object, "/metadata/namespace");
                 self.rows.push([
                     Some(namespace)
                         .filter(|name| !name.is_empty())
@@ -326,9 +317,10 @@ impl ObjectPrinter {
                     writer.map_or_else(dash, |(by, _)| output::one_line(by)),
                     revision.to_string(),
                 ]);
-                match self.rows.len() < ROWS_PER_BATCH {
-                    true => Ok(ControlFlow::Continue(())),
-                    false => self.flush_table(),
+                if self.rows.len() < ROWS_PER_BATCH {
+                    Ok(ControlFlow::Continue(()))
+                } else {
+                    self.flush_table()
                 }
             }
             _ => Ok(ControlFlow::Continue(())),
@@ -346,7 +338,6 @@ impl ObjectPrinter {
         write(&output::table(header.into_iter().take(columns), rows))
     }
 
-    /// Flushes the remaining output and returns the exit code.
     fn finish(mut self) -> anyhow::Result<u8> {
         match &self.format {
             #[cfg(feature = "kubernetes")]
@@ -390,9 +381,10 @@ impl ObjectPrinter {
 /// Escapes control characters for a terminal, which would interpret them. Redirected output must
 /// remain unchanged.
 pub(crate) fn escape_if_terminal(text: String) -> String {
-    match std::io::stdout().is_terminal() {
-        true => printable(&text),
-        false => text,
+    if std::io::stdout().is_terminal() {
+        printable(&text)
+    } else {
+        text
     }
 }
 

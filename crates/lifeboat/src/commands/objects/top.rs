@@ -1,7 +1,6 @@
 //! Implements `etcd-lifeboat top`, which shows what uses space in etcd and who writes it.
 
-use crate::cli::exit_code;
-use crate::cli::output;
+use crate::cli::{exit_code, output};
 use crate::commands::objects::history_table::HistoryFormat;
 use crate::commands::objects::selector_args::EtcdPrefixArgs;
 use jiff::Timestamp;
@@ -74,9 +73,9 @@ fn table(top: &TopReport) -> String {
             output::one_line(&kubectl_name(&used.resource)),
             or_dash(&used.namespace),
             used.objects.to_string(),
-            output::bytes(used.bytes),
+            output::size(used.bytes),
             used.changes.to_string(),
-            output::bytes(used.changed_bytes),
+            output::size(used.changed_bytes),
             or_dash(&used.writer),
         ];
         row.into_iter().skip(skipped)
@@ -92,7 +91,7 @@ fn table(top: &TopReport) -> String {
         "TOP WRITER",
     ];
     let mut text = output::table(header.into_iter().skip(skipped), rows);
-    let sum = |bytes: fn(&ResourceUsage) -> u64| output::bytes(top.all.iter().map(bytes).sum());
+    let sum = |bytes: fn(&ResourceUsage) -> u64| output::size(top.all.iter().map(bytes).sum());
     text += &format!(
         "Total object size: {}. Data written from {} to {}: {}\n",
         sum(|used| used.bytes),
@@ -111,7 +110,7 @@ fn database_text(fill: &DatabaseUsage) -> String {
             0 => format!(". The database has not grown since {since}"),
             bytes => format!(
                 ". The database has grown by {} per day since {since}",
-                output::bytes(bytes)
+                output::size(bytes)
             ),
         };
     }

@@ -2,8 +2,7 @@
 
 use super::print::warning_printer;
 use super::upgrade_text;
-use crate::cli::exit_code;
-use crate::cli::output;
+use crate::cli::{exit_code, output};
 use crate::commands::objects::selector_args::HistorySourceArgs;
 use queries::ClusterHistory;
 use queries::local::{LocalHistory, LocalHistoryOptions, check_upgrade};
@@ -58,7 +57,6 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     print(history.upgrade_check(args.to.to)?, args.output)
 }
 
-/// Checks the next upgrade against this node's backups.
 pub(crate) fn check_local_backups(backup_path: &Path) -> anyhow::Result<UpgradeReport> {
     let repository = Repository::open_as_owner(backup_path)?;
     let history = LocalHistory::from_directory(
@@ -70,10 +68,7 @@ pub(crate) fn check_local_backups(backup_path: &Path) -> anyhow::Result<UpgradeR
 }
 
 pub(super) fn print(answer: UpgradeReport, format: UpgradeFormat) -> anyhow::Result<u8> {
-    let code = match answer.is_unblocked() {
-        true => exit_code::SUCCESS,
-        false => exit_code::FAILURE,
-    };
+    let code = exit_code::success_if(answer.is_unblocked());
     output::print(&match format {
         UpgradeFormat::Text => upgrade_text::render_report(&answer),
         UpgradeFormat::Json => output::json(&answer)?,

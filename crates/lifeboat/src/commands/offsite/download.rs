@@ -2,9 +2,8 @@
 
 use super::destination::{DestinationArgs, FilterArgs};
 use crate::cli::backup_source::download;
-use crate::cli::exit_code;
-use crate::cli::output;
 use crate::cli::verify_report;
+use crate::cli::{exit_code, output};
 use anyhow::Context;
 use disk::durable_file;
 use jiff::{Timestamp, Zoned};
@@ -94,9 +93,5 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
         &report,
     ));
     hold_downloaded_backup(&args.to, &place);
-    Ok(if report.ok {
-        exit_code::SUCCESS
-    } else {
-        exit_code::FAILURE
-    })
+    Ok(exit_code::success_if(report.ok))
 }

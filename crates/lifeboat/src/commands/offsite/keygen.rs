@@ -1,7 +1,6 @@
 //! Implements `etcd-lifeboat offsite keygen`.
 
-use crate::cli::exit_code;
-use crate::cli::output;
+use crate::cli::{exit_code, output};
 use disk::durable_file;
 use offsite::encryption::{generate_key_pair, public_keys};
 use std::path::PathBuf;

@@ -1,6 +1,6 @@
 //! Implements `etcd-lifeboat offsite lifecycle`.
 
-use crate::cli::exit_code;
+use crate::cli::exit_code::{self, usage_error};
 use crate::cli::output;
 use offsite::format::OffsiteRetention;
 use offsite::lifecycle::generate_rules;
@@ -24,11 +24,10 @@ pub(super) struct Args {
 
 pub(super) fn run(args: Args) -> anyhow::Result<u8> {
     let Some(lifecycle) = generate_rules(&args.place, args.keep) else {
-        output::error(
+        return Err(usage_error(
             "directories do not support lifecycle rules; run `etcd-lifeboat offsite prune` \
          daily instead",
-        );
-        return Ok(exit_code::USAGE);
+        ));
     };
     output::print(&format!("{:#}\n", lifecycle.rules));
     output::note(&format!(

@@ -1,8 +1,7 @@
 //! Implements `etcd-lifeboat offsite probe`.
 
 use super::destination::DestinationArgs;
-use crate::cli::exit_code;
-use crate::cli::output;
+use crate::cli::{exit_code, output};
 use jiff::Timestamp;
 use offsite::bucket::credential_audit::WorstCaseDamage;
 use offsite::bucket::probe::probe;
@@ -64,9 +63,5 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
         }
         output::print(&format!("\n{}\n", lines.join("\n")));
     }
-    Ok(if is_usable {
-        exit_code::SUCCESS
-    } else {
-        exit_code::FAILURE
-    })
+    Ok(exit_code::success_if(is_usable))
 }

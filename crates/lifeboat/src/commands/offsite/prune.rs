@@ -1,7 +1,7 @@
 //! Implements `etcd-lifeboat offsite prune`.
 
 use super::destination::{DestinationArgs, FilterArgs};
-use crate::cli::exit_code;
+use crate::cli::exit_code::{self, usage_error};
 use crate::cli::output;
 use offsite::download::backup::{OffsiteBackup, list_backups};
 use offsite::prune::prune;
@@ -41,22 +41,20 @@ fn distinct_cluster_ids(copies: &[OffsiteBackup]) -> Vec<String> {
 
 pub(super) fn run(args: Args) -> anyhow::Result<u8> {
     if args.forget && args.which.node.is_none() && args.which.cluster.is_none() {
-        output::error(
+        return Err(usage_error(
             "--forget requires --node or --cluster, because it can delete a node's last \
              remaining backups",
-        );
-        return Ok(exit_code::USAGE);
+        ));
     }
     let store = args.place.open()?;
     if args.forget && args.which.cluster.is_none() {
         let clusters = distinct_cluster_ids(&list_backups(&*store, &args.which.to_filter())?);
         if clusters.len() > 1 {
-            output::error(&format!(
+            return Err(usage_error(format!(
                 "more than one cluster at this destination has a node with this name: {}. \
                  Select one with --cluster to avoid deleting another cluster's backups",
                 clusters.join(", ")
-            ));
-            return Ok(exit_code::USAGE);
+            )));
         }
     }
     let pruned = prune(&*store, &args.which.to_filter(), args.forget, args.dry_run)?;
@@ -68,7 +66,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
     output::print(&format!(
         "{verb} {} ({}), {} retained\n",
         counted(pruned.removed, "object"),
-        output::bytes(pruned.removed_bytes),
+        output::size(pruned.removed_bytes),
         pruned.kept
     ));
     if pruned.keeps_versions {

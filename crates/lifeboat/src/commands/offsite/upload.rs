@@ -1,7 +1,7 @@
 //! Implements `etcd-lifeboat offsite copy`.
 
 use super::destination::{DestinationArgs, format_utc};
-use crate::cli::exit_code;
+use crate::cli::exit_code::{self, usage_error};
 use crate::cli::output::{self, Format};
 use crate::cli::progress_bar::TerminalProgress;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
@@ -83,19 +83,17 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
         (Some(file), _, _) => Some(Recipients::read(file)?),
         (None, true, StoreUrl::Directory(_)) => None,
         (None, true, _) => {
-            output::error(
+            return Err(usage_error(
                 "backups in object storage must be encrypted; pass a public key file with \
                  --recipients",
-            );
-            return Ok(exit_code::USAGE);
+            ));
         }
         (None, false, _) => {
-            output::error(
+            return Err(usage_error(
                 "backups contain the cluster's private keys and must be encrypted. Generate \
                  a key pair with `etcd-lifeboat offsite keygen` and pass the public key \
                  file with --recipients",
-            );
-            return Ok(exit_code::USAGE);
+            ));
         }
     };
     let store = args.place.open_with(StoreSettings {
@@ -151,7 +149,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
             "uploaded {} to {}: {} in {}, kept until {} UTC\n",
             result.name,
             result.place,
-            output::bytes(result.sent_bytes),
+            output::size(result.sent_bytes),
             counted(result.sent_objects, "object"),
             format_utc(result.expires)
         ),
@@ -198,7 +196,7 @@ fn upload_previous_clusters(node: &NodeUploader<'_>, store: &dyn Store) {
                     Ok(copied) => output::note(&format!(
                         "also uploaded {name} (the last backup taken before etcd was reset or \
                          restored): {}, kept until {} UTC",
-                        output::bytes(copied.sent_bytes),
+                        output::size(copied.sent_bytes),
                         format_utc(copied.expires)
                     )),
                     Err(error) => warn(error.to_string()),

@@ -1,9 +1,8 @@
 //! Implements `etcd-lifeboat offsite verify`.
 
 use super::destination::{DestinationArgs, FilterArgs};
-use crate::cli::exit_code;
-use crate::cli::output;
 use crate::cli::progress_bar::TerminalProgress;
+use crate::cli::{exit_code, output};
 use jiff::Timestamp;
 use offsite::decryption_marker;
 use offsite::download::verify::{backups_to_verify, verify};
@@ -63,7 +62,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
                     format!(
                         "intact: {}, {}",
                         counted(read.objects, "object"),
-                        output::bytes(read.bytes)
+                        output::size(read.bytes)
                     )
                 }
                 Err(error) => {
@@ -101,9 +100,5 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
             ));
         }
     }
-    Ok(if are_whole {
-        exit_code::SUCCESS
-    } else {
-        exit_code::FAILURE
-    })
+    Ok(exit_code::success_if(are_whole))
 }

@@ -1,6 +1,6 @@
 //! Renders a field-by-field diff for the existing objects that a restore modifies.
 
-use crate::cli::output::one_line;
+use crate::cli::output::{one_line, truncate};
 use object_restore::cluster::ObjectChanges;
 use serde_json::Value;
 use text::escape::counted;
@@ -16,20 +16,19 @@ fn value_to_text(value: &Value) -> String {
 }
 
 fn truncate_line(line: &str, chars: usize) -> String {
-    let line = one_line(line);
-    match line.char_indices().nth(chars) {
-        Some((end, _)) => format!("{}…", line.get(..end).unwrap_or_default()),
-        None => line,
-    }
+    truncate(&one_line(line), chars)
 }
 
 /// Renders the lines that differ between two values, prefixed with `-` or `+`.
 fn diff_values(from: Option<&Value>, to: Option<&Value>) -> String {
     let lines = |value: Option<&Value>| -> Vec<String> {
         let text = value.map(value_to_text);
-        let lines = text.iter().flat_map(|text| match text.is_empty() {
-            true => vec!["\"\"".to_string()],
-            false => text.lines().map(str::to_string).collect(),
+        let lines = text.iter().flat_map(|text| {
+            if text.is_empty() {
+                vec!["\"\"".to_string()]
+            } else {
+                text.lines().map(str::to_string).collect()
+            }
         });
         lines.collect()
     };
@@ -67,17 +66,15 @@ pub(super) fn diff(changes: &ObjectChanges) -> String {
     let mut text = format!("\n{}{namespace}:\n", one_line(&changes.id.to_string()));
     for change in changes.shown_fields() {
         text += &format!("  {}\n", one_line(&change.field));
-        text += &match is_secret(changes, &change.field) {
-            true => "    (secret value hidden)\n".into(),
-            false => diff_values(change.from.as_ref(), change.to.as_ref()),
+        text += &if is_secret(changes, &change.field) {
+            "    (secret value hidden)\n".into()
+        } else {
+            diff_values(change.from.as_ref(), change.to.as_ref())
         };
     }
     for kept in &changes.kept {
         let value = match &kept.value {
             _ if is_secret(changes, &kept.field) => String::new(),
-            Some(value @ (Value::Object(_) | Value::Array(_))) => {
-                format!(" as {}", truncate_line(&value.to_string(), MAX_KEPT_CHARS))
-            }
             Some(value) => format!(
                 " as {}",
                 truncate_line(&value_to_text(value), MAX_KEPT_CHARS)

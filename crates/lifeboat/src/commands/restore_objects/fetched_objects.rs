@@ -9,6 +9,7 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 
 /// Objects as of a point in time.
+#[derive(Default)]
 pub(super) struct FetchedObjects {
     pub(super) objects: Vec<Value>,
     pub(super) at: Option<Timestamp>,
@@ -23,13 +24,7 @@ pub(super) struct FetchedObjects {
 impl FetchedObjects {
     /// Merges responses. If an object appears in several, the first wins.
     pub(super) fn merge(answers: Vec<FetchedObjects>) -> Self {
-        let mut joined = FetchedObjects {
-            objects: Vec::new(),
-            at: None,
-            revision: None,
-            warning: None,
-            problems: Vec::new(),
-        };
+        let mut joined = FetchedObjects::default();
         let mut known = BTreeSet::new();
         for answer in answers {
             joined.at = joined.at.max(answer.at);
@@ -43,13 +38,7 @@ impl FetchedObjects {
     }
 
     pub(super) fn from_lines(lines: Vec<ResultLine>) -> Self {
-        let mut past = FetchedObjects {
-            objects: Vec::new(),
-            at: None,
-            revision: None,
-            warning: None,
-            problems: Vec::new(),
-        };
+        let mut past = FetchedObjects::default();
         for line in lines {
             match line {
                 ResultLine::AsOf {

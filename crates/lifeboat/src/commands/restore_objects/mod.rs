@@ -10,10 +10,8 @@ mod node_history;
 mod render;
 mod selection;
 
-use crate::cli::exit_code;
-use crate::cli::output;
 use crate::cli::runtime::runtime;
-use crate::commands::objects::in_cluster::get_command;
+use crate::cli::{exit_code, output};
 use crate::commands::objects::selector_args::PointInTimeArgs;
 pub(crate) use args::Args;
 use args::OverwriteMode;
@@ -21,7 +19,8 @@ use fetched_objects::FetchedObjects;
 use node_history::NodeHistory;
 use object_restore::cluster::{self, DynamicClient, PlanOptions, ValidatedRestorePlan};
 use object_restore::plan::{ObjectAction, ObjectId, ObjectRestoreOptions, gitops_warnings};
-use queries::BEFORE_DELETION;
+use queries::remote::command;
+use queries::{BEFORE_DELETION, GetQuery};
 use render::{print_event, qualified_name};
 use selection::{
     is_partial_selection, missing_names, named_volumes, selected_namespace, split_by_name,
@@ -38,8 +37,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         let address = config.cluster_url.to_string();
         let api = &mut DynamicClient::new(client.clone());
         let history = &NodeHistory {
-            nodes: &args.nodes,
-            client,
+            servers: args.nodes.servers(&client),
         };
         match &args.undo {
             Some(file) => undo(&args, api, history, &address, file.as_deref()).await,
@@ -48,10 +46,9 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     })
 }
 
-/// Reads the requested objects from the backup servers.
 async fn read_past_objects(
     args: &Args,
-    history: &NodeHistory<'_>,
+    history: &NodeHistory,
     namespace: &str,
 ) -> anyhow::Result<FetchedObjects> {
     let when = PointInTimeArgs {
@@ -59,14 +56,18 @@ async fn read_past_objects(
         at_revision: args.at_revision,
     };
     // Each object has its own deletion time.
-    let questions = match when.at.as_deref() == Some(BEFORE_DELETION) {
-        true => split_by_name(&args.which),
-        false => vec![args.which.clone()],
+    let questions = if when.at.as_deref() == Some(BEFORE_DELETION) {
+        split_by_name(&args.which)
+    } else {
+        vec![args.which.clone()]
     };
     let (mut answers, mut unanswered) = (Vec::new(), Vec::new());
     for which in &questions {
-        let command = get_command(&with_dependencies(which)?, &when, namespace)?;
-        match args.nodes.query_nodes(&history.client, &command).await {
+        let command = command::get(&GetQuery {
+            objects: with_dependencies(which)?.to_selector(namespace),
+            at: when.point_in_time()?,
+        });
+        match history.servers.ask(&command).await {
             Ok(lines) => {
                 let mut answer = FetchedObjects::from_lines(lines);
                 // Read the claims as of this response, because they may have been deleted later.
@@ -82,7 +83,7 @@ async fn read_past_objects(
                 answers.push(answer);
             }
             Err(problem) if questions.len() > 1 => unanswered.push(problem.to_string()),
-            Err(problem) => return Err(problem),
+            Err(problem) => return Err(problem.into()),
         }
     }
     let mut past = FetchedObjects::merge(answers);
@@ -96,7 +97,7 @@ async fn read_past_objects(
 async fn restore(
     args: &Args,
     api: &mut DynamicClient,
-    history: &NodeHistory<'_>,
+    history: &NodeHistory,
     address: &str,
     namespace: &str,
 ) -> anyhow::Result<u8> {
@@ -186,20 +187,15 @@ async fn restore(
     let is_empty = |action: &ObjectAction| matches!(action, ObjectAction::LeaveOut(_));
     if plan.items.iter().all(|item| is_empty(&item.action)) {
         let is_for_a_person = plan.items.iter().any(|item| !item.notes.is_empty());
-        output::note(match is_for_a_person {
-            true => "nothing to restore automatically; see the notes for manual steps",
-            false => "nothing to restore",
+        output::note(if is_for_a_person {
+            "nothing to restore automatically; see the notes for manual steps"
+        } else {
+            "nothing to restore"
         });
-        return Ok(match missing.is_empty() {
-            true => exit_code::SUCCESS,
-            false => exit_code::FAILURE,
-        });
+        return Ok(exit_code::success_if(missing.is_empty()));
     }
     if args.output.is_some() {
-        return Ok(match past.problems.is_empty() {
-            true => exit_code::SUCCESS,
-            false => exit_code::FAILURE,
-        });
+        return Ok(exit_code::success_if(past.problems.is_empty()));
     }
     match cluster::find_irreversible(history, &plan, &live, &print_event).await {
         Ok(all) => {
@@ -230,18 +226,15 @@ async fn restore(
     if outcome.has_undo_file && outcome.created + outcome.changed > 0 {
         output::note("To undo this restore, run: kubectl lifeboat restore --undo");
     }
-    Ok(
-        match outcome.failed.is_empty() && past.problems.is_empty() {
-            true => exit_code::SUCCESS,
-            false => exit_code::FAILURE,
-        },
-    )
+    Ok(exit_code::success_if(
+        outcome.failed.is_empty() && past.problems.is_empty(),
+    ))
 }
 
 async fn undo(
     args: &Args,
     api: &mut DynamicClient,
-    history: &NodeHistory<'_>,
+    history: &NodeHistory,
     address: &str,
     file: Option<&Path>,
 ) -> anyhow::Result<u8> {
@@ -264,10 +257,7 @@ async fn undo(
     for (id, problem) in &outcome.failed {
         output::error(&format!("{}: {problem}", qualified_name(id)));
     }
-    let code = match outcome.failed.is_empty() {
-        true => exit_code::SUCCESS,
-        false => exit_code::FAILURE,
-    };
+    let code = exit_code::success_if(outcome.failed.is_empty());
     outcome.finish()?;
     Ok(code)
 }

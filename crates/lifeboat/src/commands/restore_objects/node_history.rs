@@ -1,48 +1,45 @@
 //! Answers the history queries of a restore by asking the backup servers on the nodes.
 
-use crate::commands::objects::in_cluster::NodeSelectionArgs;
-use crate::commands::objects::in_cluster::{get_command, log_command};
-use crate::commands::objects::selector_args::{ObjectSelectorArgs, PointInTimeArgs};
-use crate::commands::restore_objects::fetched_objects::FetchedObjects;
-use kube::Client;
+use super::fetched_objects::FetchedObjects;
 use object_restore::cluster::{
     HistoryError, ObjectHistory, ObjectLog, ObjectLogEntry, PastObjects, PointInTime,
 };
-use queries::BEFORE_DELETION;
+use queries::remote::{BackupServers, command};
 use queries::result_line::ResultLine;
+use queries::{GetQuery, LogQuery, ObjectSelector};
 
-pub(super) struct NodeHistory<'n> {
-    pub(super) nodes: &'n NodeSelectionArgs,
-    pub(super) client: Client,
+pub(super) struct NodeHistory {
+    pub(super) servers: BackupServers,
 }
 
-fn selector_args(what: &[String], namespace: Option<&str>) -> ObjectSelectorArgs {
-    ObjectSelectorArgs {
+fn selector(what: &[String], namespace: &str) -> ObjectSelector {
+    ObjectSelector {
         what: what.to_vec(),
-        namespace: namespace.map(str::to_string),
-        all_namespaces: false,
+        namespace: Some(namespace.into()),
         selector: None,
     }
 }
 
-impl ObjectHistory for NodeHistory<'_> {
+impl ObjectHistory for NodeHistory {
     async fn get(
         &self,
         what: &[String],
         namespace: Option<&str>,
         when: PointInTime,
     ) -> Result<PastObjects, HistoryError> {
-        let (at, at_revision, default_namespace) = match when {
-            PointInTime::Latest => (None, None, ""),
-            PointInTime::Time(at) => (Some(at.to_string()), None, ""),
-            PointInTime::Revision(revision) => (None, Some(revision), "default"),
-            PointInTime::BeforeDeletion => (Some(BEFORE_DELETION.into()), None, ""),
+        let (at, default_namespace) = match when {
+            PointInTime::Latest => (queries::PointInTime::Newest, ""),
+            PointInTime::Time(at) => (queries::PointInTime::Time(at), ""),
+            PointInTime::Revision(revision) => {
+                (queries::PointInTime::Revision(revision), "default")
+            }
+            PointInTime::BeforeDeletion => (queries::PointInTime::BeforeDeletion, ""),
         };
-        let when = PointInTimeArgs { at, at_revision };
-        let command = get_command(&selector_args(what, namespace), &when, default_namespace)?;
+        let objects = selector(what, namespace.unwrap_or(default_namespace));
+        let command = command::get(&GetQuery { objects, at });
         let FetchedObjects {
             objects, problems, ..
-        } = FetchedObjects::from_lines(self.nodes.query_nodes(&self.client, &command).await?);
+        } = FetchedObjects::from_lines(self.servers.ask(&command).await?);
         Ok(PastObjects { objects, problems })
     }
 
@@ -51,9 +48,16 @@ impl ObjectHistory for NodeHistory<'_> {
         what: &[String],
         namespace: Option<&str>,
     ) -> Result<ObjectLog, HistoryError> {
-        let command = log_command(&selector_args(what, namespace));
+        let command = command::log(&LogQuery {
+            objects: selector(what, namespace.unwrap_or_default()),
+            since: None,
+            limit: u16::MAX,
+            status: false,
+            sum: false,
+            until: None,
+        });
         let mut log = ObjectLog::default();
-        for line in self.nodes.query_nodes(&self.client, &command).await? {
+        for line in self.servers.ask(&command).await? {
             match line {
                 ResultLine::Reach { since, .. } => log.since = log.since.or(Some(since)),
                 ResultLine::Event(event) => log.entries.push(ObjectLogEntry {
@@ -69,11 +73,7 @@ impl ObjectHistory for NodeHistory<'_> {
     }
 
     async fn free_bytes(&self) -> Option<u64> {
-        let lines = self
-            .nodes
-            .query_nodes(&self.client, &queries::remote::command::top())
-            .await
-            .ok()?;
+        let lines = self.servers.ask(&command::top()).await.ok()?;
         lines.iter().find_map(|line| match line {
             ResultLine::Top(top) => top.database.as_ref()?.headroom_bytes(),
             _ => None,

@@ -13,6 +13,14 @@ use std::collections::BTreeMap;
 use text::shell::ShellCommand;
 use text::time::format_local;
 
+fn row(action: &str, id: &ObjectId, note: &str) -> [String; 4] {
+    let namespace = match id.namespace.as_str() {
+        "" => "-",
+        namespace => namespace,
+    };
+    [action, namespace, &id.to_string(), note].map(output::one_line)
+}
+
 /// Renders the planned actions and the reasons for skipping the other objects.
 pub(super) fn restore_plan(plan: &ObjectRestorePlan, at: Option<Timestamp>) -> String {
     let mut text = String::new();
@@ -48,17 +56,7 @@ pub(super) fn restore_plan(plan: &ObjectRestorePlan, at: Option<Timestamp>) -> S
             }
             None => notes,
         };
-        let notes = output::one_line(&notes);
-        let namespace = match item.id.namespace.as_str() {
-            "" => "-".into(),
-            namespace => output::one_line(namespace),
-        };
-        rows.push([
-            what.to_string(),
-            namespace,
-            output::one_line(&item.id.to_string()),
-            notes,
-        ]);
+        rows.push(row(what, &item.id, &notes));
     }
     if !rows.is_empty() {
         text += &output::table(["ACTION", "NAMESPACE", "OBJECT", "NOTE"], rows);
@@ -88,30 +86,18 @@ pub(super) fn print_outcome(outcome: &ApplyOutcome) {
     }
 }
 
-/// Summarizes the plan in one line.
 pub(super) fn summary(plan: &ObjectRestorePlan) -> String {
-    let count = |is: &dyn Fn(&PlanItem) -> bool| plan.items.iter().filter(|item| is(item)).count();
+    let count = |is: fn(&PlanItem) -> bool| plan.items.iter().filter(|item| is(item)).count();
+    let creates = count(|item| item.action == ObjectAction::Create);
+    let overwrites = count(|item| item.action == ObjectAction::Overwrite);
+    let patches = count(|item| matches!(item.action, ObjectAction::Patch(_)));
+    let manual =
+        count(|item| matches!(item.action, ObjectAction::LeaveOut(_)) && !item.notes.is_empty());
     let parts = [
-        (
-            count(&|item| item.action == ObjectAction::Create),
-            "to create",
-        ),
-        (
-            count(&|item| {
-                matches!(
-                    item.action,
-                    ObjectAction::Overwrite | ObjectAction::Patch(_)
-                )
-            }),
-            "to update",
-        ),
-        (count(&|item| item.is_empty_volume), "with an empty volume"),
-        (
-            count(&|item| {
-                matches!(item.action, ObjectAction::LeaveOut(_)) && !item.notes.is_empty()
-            }),
-            "requiring manual action (see the notes)",
-        ),
+        (creates, "to create"),
+        (overwrites + patches, "to update"),
+        (count(|item| item.is_empty_volume), "with an empty volume"),
+        (manual, "requiring manual action (see the notes)"),
     ];
     let parts = parts.iter().filter(|(count, _)| *count > 0);
     let parts: Vec<_> = parts
@@ -128,18 +114,6 @@ pub(super) fn qualified_name(id: &ObjectId) -> String {
 }
 
 pub(super) fn undo_plan(plan: &UndoPlan) -> String {
-    let row = |what: &str, id: &ObjectId, note: &str| {
-        let namespace = match id.namespace.as_str() {
-            "" => "-",
-            namespace => namespace,
-        };
-        [
-            what.to_string(),
-            output::one_line(namespace),
-            output::one_line(&id.to_string()),
-            output::one_line(note),
-        ]
-    };
     let mut rows: Vec<_> = plan
         .changes
         .iter()

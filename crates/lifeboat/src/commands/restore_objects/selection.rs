@@ -80,7 +80,6 @@ pub(super) fn split_by_name(which: &ObjectSelectorArgs) -> Vec<ObjectSelectorArg
     questions.collect()
 }
 
-/// Returns the requested names that are not in `past`.
 pub(super) fn missing_names(which: &ObjectSelectorArgs, past: &[Value]) -> Vec<String> {
     let all = parse_resource_args(&which.what)
         .unwrap_or_default()

@@ -81,7 +81,7 @@ fn table(floods: &[DeletionCandidates], known: &[DeletableKind]) -> String {
         let size = known.iter().find(|one| one.kind == kind);
         [
             flood.objects.to_string(),
-            size.map_or_else(|| "unknown".into(), |one| output::bytes(one.bytes)),
+            size.map_or_else(|| "unknown".into(), |one| output::size(one.bytes)),
             flood.held.to_string(),
             kind,
         ]

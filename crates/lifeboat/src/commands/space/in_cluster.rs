@@ -65,13 +65,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             Format::Table => output::print(&format!("{cluster}\n")),
             Format::Json => output::note(&cluster),
         }
-        let looked = async {
-            let (client, _) = args.nodes.connect().await?;
-            anyhow::Ok(client)
-        };
-        let client = looked
-            .await
-            .map_err(|problem| suggest_running_on_node(&problem, &args.how))?;
+        let on_failure = |problem| suggest_running_on_node(&problem, &args.how);
+        let client = args.nodes.cluster.client().await.map_err(on_failure)?;
         let look = args.how.inspect_command();
         let first = async {
             let nodes = args.nodes.servers(&client).nodes().await?;
@@ -79,9 +74,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
                 RemoteSpaceClient::first_available(&client, nodes, &look, &output::note).await?,
             )
         };
-        let (server, report): (_, SpaceReport) = first
-            .await
-            .map_err(|problem| suggest_running_on_node(&problem, &args.how))?;
+        let (server, report): (_, SpaceReport) = first.await.map_err(on_failure)?;
         if !args.how.free {
             return print_report(&args, &server, &report);
         }
@@ -90,9 +83,10 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             is_given: args.how.yes,
         };
         if !report.is_healthy() || !deletions.is_empty() {
-            let shown = match deletions.is_empty() {
-                true => render_report(&server, &report),
-                false => overview(&report.facts, &server.node) + &report.caveats_text(),
+            let shown = if deletions.is_empty() {
+                render_report(&server, &report)
+            } else {
+                overview(&report.facts, &server.node) + &report.caveats_text()
             };
             output::note(shown.trim_end());
             let is_refused = !report.refusals.is_empty() && !report.refusals_can_pass;

@@ -4,7 +4,7 @@
 use super::deletion::{confirm_and_delete, print_restore_hint};
 use super::flags::SpaceFlags;
 use super::report::{SpaceReport, overview};
-use crate::cli::exit_code;
+use crate::cli::exit_code::{self, usage_error};
 use crate::cli::flags::node::NodeArgs;
 use crate::cli::output::{self, Format};
 use crate::cli::prompt::Confirmation;
@@ -78,10 +78,7 @@ pub(crate) struct Args {
 
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let how = &args.how;
-    if let Err(problem) = args.node.check() {
-        output::error(&problem);
-        return Ok(exit_code::USAGE);
-    }
+    args.node.check().map_err(usage_error)?;
     let place = SpaceTarget {
         platform: args.node.platform()?,
         run: args.node.run_settings(ON_DEMAND, Trigger::Command)?.main,

@@ -22,7 +22,6 @@ pub(super) struct SpaceReport {
     pub(super) takes_writes: bool,
     #[serde(flatten)]
     pub(super) facts: ClusterSpace,
-    /// The problems that currently block `--free`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) refusals: Vec<String>,
     /// Whether members are restarting, so that `--free` waits for all refusals to clear.
@@ -31,7 +30,6 @@ pub(super) struct SpaceReport {
     /// Conditions that cannot be checked from this node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) caveats: Vec<String>,
-    /// The steps of `--free`, in order.
     pub(super) steps: Vec<DescribedStep>,
     /// The kinds to delete first, because live objects alone fill etcd.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -122,9 +120,10 @@ impl SpaceReport {
         objects.truncate(MAX_LISTED_RESOURCES);
         let takes_writes = facts.revision.is_some() && facts.alarms.is_empty();
         let steps = remaining_steps(&facts, done);
-        let refusals = match takes_writes && steps.is_empty() {
-            true => Vec::new(),
-            false => refusals(&facts, done, limits),
+        let refusals = if takes_writes && steps.is_empty() {
+            Vec::new()
+        } else {
+            refusals(&facts, done, limits)
         };
         let is_forbidden = refusals.iter().any(ReclaimRefusal::forbids_deletion);
         // Deletion needs the Kubernetes client.
@@ -152,10 +151,7 @@ impl SpaceReport {
     }
 
     pub(super) fn exit_code(&self) -> u8 {
-        match self.is_healthy() {
-            true => exit_code::SUCCESS,
-            false => exit_code::FAILURE,
-        }
+        exit_code::success_if(self.is_healthy())
     }
 
     pub(super) fn caveats_text(&self) -> String {
@@ -236,12 +232,13 @@ fn describe_state(facts: &ClusterSpace) -> String {
     if let Some(alarm) = facts.alarms.first() {
         let member = one_line(&facts.member_name(alarm.member_id));
         let kind = one_line(&alarm.kind);
-        return match facts.is_out_of_space() {
-            true => format!(
+        return if facts.is_out_of_space() {
+            format!(
                 "etcd is full and is rejecting all writes: member {member} has an active \
                  {kind} alarm."
-            ),
-            false => format!("Member {member} has an active {kind} alarm."),
+            )
+        } else {
+            format!("Member {member} has an active {kind} alarm.")
         };
     }
     let mut serving = facts.responding_members();
@@ -284,7 +281,7 @@ fn members_table(facts: &ClusterSpace) -> String {
 }
 
 fn member_row(name: String, serving: &MemberSpaceStatus) -> [String; 7] {
-    let or_unknown = |bytes: Option<u64>| bytes.map_or_else(|| "unknown".into(), output::bytes);
+    let or_unknown = |bytes: Option<u64>| bytes.map_or_else(|| "unknown".into(), output::size);
     let role = match (serving.is_leader, serving.is_learner) {
         (true, _) => "leader",
         (_, true) => "learner",
@@ -294,8 +291,8 @@ fn member_row(name: String, serving: &MemberSpaceStatus) -> [String; 7] {
         name,
         role.into(),
         one_line(&serving.version),
-        output::bytes(serving.size_bytes),
-        output::bytes(serving.in_use_bytes),
+        output::size(serving.size_bytes),
+        output::size(serving.in_use_bytes),
         match serving.quota_bytes {
             Some(u64::MAX) => "none".into(),
             quota => or_unknown(quota),
@@ -319,8 +316,8 @@ fn objects_table(all: &[ResourceUsage]) -> String {
                 .as_deref()
                 .map_or_else(|| "-".into(), one_line),
             used.objects.to_string(),
-            output::bytes(used.bytes),
-            output::bytes(used.changed_bytes),
+            output::size(used.bytes),
+            output::size(used.changed_bytes),
             cleanup_advice(&used.resource).unwrap_or("-").into(),
         ]
     });

@@ -45,8 +45,5 @@ pub(crate) fn run(
     warnings
         .iter()
         .for_each(|warning| output::error(&warning.to_string()));
-    Ok(match warnings.is_empty() {
-        true => exit_code::SUCCESS,
-        false => exit_code::FAILURE,
-    })
+    Ok(exit_code::success_if(warnings.is_empty()))
 }

@@ -24,10 +24,13 @@ pub(crate) fn run(keys: &KeyRange, root: &Path, how: &KeyLogOptions) -> anyhow::
     let (mut array, mut count) = (JsonArray::default(), 0u64);
     while let Some(change) = log.next_change()? {
         count += 1;
-        match count <= how.limit.into() {
-            true if is_json => array.print(&change_to_json(&change)),
-            true => output::print(&format_change(&change)),
-            false => {}
+        if count > how.limit.into() {
+            continue;
+        }
+        if is_json {
+            array.print(&change_to_json(&change));
+        } else {
+            output::print(&format_change(&change));
         }
     }
     if is_json {

@@ -3,10 +3,11 @@
 use super::select::{describe_key_range, key_range, open_key_state, parse_point_in_time};
 use super::text::escape_bytes;
 use crate::cli::backup_source::SourceArgs;
+use crate::cli::exit_code::{self, usage_error};
 use crate::cli::flags::node::NodeArgs;
+use crate::cli::output;
 use crate::cli::prompt::Confirmation;
 use crate::cli::runtime::runtime;
-use crate::cli::{exit_code, output};
 use crate::commands::objects::selector_args::PointInTimeArgs;
 use anyhow::{Context, ensure};
 use disk::scratch_file::ScratchDir;
@@ -103,10 +104,7 @@ impl KeyAction {
 }
 
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
-    if let Err(problem) = args.node.check() {
-        output::error(&problem);
-        return Ok(exit_code::USAGE);
-    }
+    args.node.check().map_err(usage_error)?;
     let keys = key_range(&[&args.name], args.prefix)?;
     let from = args.from.as_deref().map(|from| (from, &args.download));
     let (state, _download) = open_key_state(
@@ -182,20 +180,17 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
                  resume)"
             )
         };
-        match put.with_context(failed)? {
-            true => done += 1,
-            false => output::error(&format!(
+        if put.with_context(failed)? {
+            done += 1;
+        } else {
+            output::error(&format!(
                 "skipped {}: the key was modified after the plan was generated",
                 escape_bytes(key)
-            )),
+            ));
         }
     }
     output::print(&format!("Keys restored: {done} of {planned}.\n"));
-    Ok(if done == planned {
-        exit_code::SUCCESS
-    } else {
-        exit_code::FAILURE
-    })
+    Ok(exit_code::success_if(done == planned))
 }
 
 fn plan_text(

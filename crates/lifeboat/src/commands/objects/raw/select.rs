@@ -31,9 +31,10 @@ pub(crate) fn key_range(words: &[impl AsRef<OsStr>], is_prefix: bool) -> anyhow:
 }
 
 pub(super) fn describe_key_range(keys: &KeyRange) -> String {
-    match keys.is_prefix {
-        true => format!("with the prefix {}", escape_bytes(&keys.start)),
-        false => format!("named {}", escape_bytes(&keys.start)),
+    if keys.is_prefix {
+        format!("with the prefix {}", escape_bytes(&keys.start))
+    } else {
+        format!("named {}", escape_bytes(&keys.start))
     }
 }
 
