@@ -178,12 +178,13 @@ fn helm_template() -> Result<String> {
             ));
         }
         conditions.extend(monitoring.map(String::from));
-        text += &match conditions.is_empty() {
-            true => format!("---\n{yaml}"),
-            false => format!(
+        text += &if conditions.is_empty() {
+            format!("---\n{yaml}")
+        } else {
+            format!(
                 "{{{{- if and {} }}}}\n---\n{yaml}{{{{- end }}}}\n",
                 conditions.join(" ")
-            ),
+            )
         };
     }
     Ok(text)

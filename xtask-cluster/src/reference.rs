@@ -145,9 +145,10 @@ fn add_rows(prefix: &str, fields: &Fields, shared: &[&Fields], rows: &mut String
         let minimum = minimum.unwrap_or_default();
         let values: Vec<_> = inner.enum_.iter().flatten().map(|one| &one.0).collect();
         let values: Vec<_> = values.iter().map(|value| format!("`{value}`")).collect();
-        let values = match values.is_empty() {
-            true => String::new(),
-            false => format!(" The possible values are {}.", values.join(", ")),
+        let values = if values.is_empty() {
+            String::new()
+        } else {
+            format!(" The possible values are {}.", values.join(", "))
         };
         let inside = own_fields(name, schema).filter(|inside| !shared.contains(inside));
         *rows += &format!("| `{path}` | {about}{minimum}{values} |\n");

@@ -15,11 +15,11 @@ pub(crate) type Result<T, E = QueryError> = std::result::Result<T, E>;
 #[derive(Debug, thiserror::Error)]
 pub enum QueryError {
     #[error(transparent)]
-    Past(#[from] StateViewError),
+    Past(Box<StateViewError>),
     #[error(transparent)]
     Repository(#[from] RepositoryError),
     #[error(transparent)]
-    Backup(#[from] RestoreError),
+    Backup(Box<RestoreError>),
     #[error(transparent)]
     Scratch(#[from] io::Error),
     #[error("cannot sort changes in a temporary file")]
@@ -86,4 +86,16 @@ pub enum QueryError {
          a control-plane node and select a prefix with --etcd-prefix"
     )]
     AmbiguousPrefix(String),
+}
+
+impl From<StateViewError> for QueryError {
+    fn from(error: StateViewError) -> Self {
+        Self::Past(Box::new(error))
+    }
+}
+
+impl From<RestoreError> for QueryError {
+    fn from(error: RestoreError) -> Self {
+        Self::Backup(Box::new(error))
+    }
 }

@@ -1,8 +1,8 @@
 //! Defines the error type for restores.
 
-use crate::refusal::RestoreRefusal;
 use crate::new_cluster::initial_cluster::InitialClusterError;
 use crate::new_cluster::revision_bump::RevisionBumpError;
+use crate::refusal::RestoreRefusal;
 use change_log::IndexedSegmentError;
 use disk::regular_file::FileOpenError;
 use etcd_file::FileAccessError;

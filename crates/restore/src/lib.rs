@@ -53,7 +53,6 @@ pub use copy_database::CopyMethod;
 pub use diff::compare::{ChangedKey, DiffSide, KeyRecord, KeyspaceDiff, WalReplaySummary};
 pub use diff::report::{DiffSummary, DiffTotals, DiffWriteError, display_kind, write_diff_json};
 pub use error::RestoreError;
-pub use refusal::RestoreRefusal;
 pub use leftovers::{RESTORE_METADATA_FILE, restored_cluster_id};
 pub use objects::{cluster_uid, read_stored_value, read_stored_values, read_volume_attachments};
 pub use old_data_dir::StoppedMember;
@@ -64,6 +63,7 @@ pub use point_in_time::find::{resolve_recovery_point, restorable_ranges};
 pub use point_in_time::recovery_window::RestorableRange;
 pub use point_in_time::roll_forward::point_in_time_caveats;
 pub use random::random_restore_id;
+pub use refusal::RestoreRefusal;
 pub use restore_point::{LostChanges, RecoveryTarget, ResolvedRecoveryPoint, RestorePoint};
 pub use select_snapshot::{
     INCARNATION_PROMPT, LATEST, LatestBackup, SelectSnapshotError, SelectedSnapshot,

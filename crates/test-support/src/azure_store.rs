@@ -127,9 +127,12 @@ fn base64(bytes: &[u8]) -> String {
         let mut three = [0; 4];
         three[1..=group.len()].copy_from_slice(group);
         let number = u32::from_be_bytes(three);
-        let digit = |index: usize| match index <= group.len() {
-            true => char::from(DIGITS[(number >> (18 - 6 * index)) as usize & 63]),
-            false => '=',
+        let digit = |index: usize| {
+            if index <= group.len() {
+                char::from(DIGITS[(number >> (18 - 6 * index)) as usize & 63])
+            } else {
+                '='
+            }
         };
         [digit(0), digit(1), digit(2), digit(3)]
     });

@@ -29,9 +29,10 @@ impl HangingDir {
                 .stdin(Stdio::from(device.try_clone()?))
                 .output()?;
             let problem = String::from_utf8_lossy(&mount.stderr).into_owned();
-            match mount.status.success() {
-                true => Ok(device),
-                false => Err(std::io::Error::other(problem)),
+            if mount.status.success() {
+                Ok(device)
+            } else {
+                Err(std::io::Error::other(problem))
             }
         });
         match mounted {

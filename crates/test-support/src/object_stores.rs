@@ -209,9 +209,12 @@ fn ask_as_administrator(
     let (method, url) = what.split_once(' ').unwrap();
     let (path, query) = url.split_once('?').unwrap_or((url, ""));
     let query = query.split('&').filter(|part| !part.is_empty());
-    let query = query.map(|part| match part.contains('=') {
-        true => part.to_string(),
-        false => format!("{part}="),
+    let query = query.map(|part| {
+        if part.contains('=') {
+            part.to_string()
+        } else {
+            format!("{part}=")
+        }
     });
     let mut query: Vec<_> = query.collect();
     query.sort_unstable();

@@ -295,9 +295,10 @@ fn used(dir: &Path) -> Result<(u64, u64)> {
     for entry in std::fs::read_dir(dir)? {
         let entry = entry?;
         let metadata = entry.metadata()?;
-        let (bytes, files) = match metadata.is_dir() {
-            true => used(&entry.path())?,
-            false => (metadata.len(), 1),
+        let (bytes, files) = if metadata.is_dir() {
+            used(&entry.path())?
+        } else {
+            (metadata.len(), 1)
         };
         total = (total.0 + bytes, total.1 + files);
     }
@@ -335,10 +336,11 @@ pub(super) fn write_keys(server: &TestEtcd, keys: u64, count: u64, written: &mut
     let change = |index: u64| {
         // Write each key once, then random keys, so that later transactions regroup them.
         let (group, member) = (index / CHANGES_AT_ONCE, index % CHANGES_AT_ONCE);
-        let number = match first < keys {
-            true => index % keys,
+        let number = if first < keys {
+            index % keys
+        } else {
             // A transaction can have a key only once.
-            false => (random(first + group) % keys + member * (keys / CHANGES_AT_ONCE)) % keys,
+            (random(first + group) % keys + member * (keys / CHANGES_AT_ONCE)) % keys
         };
         TxnOperation::Put(
             key_of(number).into_bytes(),

@@ -214,13 +214,19 @@ impl<'a> Files<'a> {
         let is_regular = |file: &File| file.mode & 0o170_000 == REGULAR;
         let directories: BTreeSet<_> = files().map(|file| file.directory).collect();
         let directory = |file: &File| directories.range(..file.directory).count() as u32;
-        let sha256 = |file: &File| match is_regular(file) {
-            true => sha256(file.bytes),
-            false => String::new(),
+        let sha256 = |file: &File| {
+            if is_regular(file) {
+                sha256(file.bytes)
+            } else {
+                String::new()
+            }
         };
-        let link = |file: &File| match file.mode & 0o170_000 == LINK {
-            true => String::from_utf8_lossy(file.bytes).into_owned(),
-            false => String::new(),
+        let link = |file: &File| {
+            if file.mode & 0o170_000 == LINK {
+                String::from_utf8_lossy(file.bytes).into_owned()
+            } else {
+                String::new()
+            }
         };
         header.numbers(tag::FILE_SIZES, files().map(|file| file.bytes.len() as u32));
         header.short_numbers(tag::FILE_MODES, files().map(|file| file.mode));

@@ -121,14 +121,13 @@ fn every_object_in_a_backup_reads_as_kubectl_shows_it() {
         if live["status"] == json!({"phase": "Pending"}) && object["status"] == json!({}) {
             live["status"] = json!({});
         }
-        match live == object {
-            true => same += 1,
-            false => {
-                differences.insert(
-                    format!("{api_version} {kind}"),
-                    format!("ours {object}\nlive {live}"),
-                );
-            }
+        if live == object {
+            same += 1
+        } else {
+            differences.insert(
+                format!("{api_version} {kind}"),
+                format!("ours {object}\nlive {live}"),
+            );
         }
     }
     assert!(same > 200, "{same}");

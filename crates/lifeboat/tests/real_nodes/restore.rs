@@ -118,9 +118,10 @@ fn situation(nodes: &KubeadmFixture, node: &str) -> String {
 fn config_map(nodes: &KubeadmFixture, name: &str) -> bool {
     wait_until(&format!("whether there is a config map {name}"), || {
         let output = nodes.kubectl(&["get", "configmap", name]);
-        match output.status.success() {
-            true => Some(true),
-            false => told(&output).contains("(NotFound)").then_some(false),
+        if output.status.success() {
+            Some(true)
+        } else {
+            told(&output).contains("(NotFound)").then_some(false)
         }
     })
 }

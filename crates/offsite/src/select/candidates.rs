@@ -71,9 +71,10 @@ pub(crate) fn to_candidates(known: &[(&OffsiteBackup, BackupMetadata)]) -> Vec<B
         let LineageId(lineage) = copy.key.holder.lineage;
         let recorded_life = known.recorded_life.map(|recorded| {
             let named = RecordedIncarnation {
-                node: match has_records {
-                    true => recorded.node.clone(),
-                    false => format!("{}/{lineage:x}", recorded.node),
+                node: if has_records {
+                    recorded.node.clone()
+                } else {
+                    format!("{}/{lineage:x}", recorded.node)
                 },
                 ..recorded.clone()
             };
@@ -118,9 +119,10 @@ fn compare_histories(newer: &BackupCandidate, older: &BackupCandidate) -> Histor
     }
     let apart = newer.started_at.duration_since(older.started_at).abs();
     let are_together = newer.member_id != older.member_id && apart <= GROUP_WINDOW;
-    match are_together && can_share_history(newer.revision, older.revision) {
-        true => HistoryComparison::Same,
-        false => HistoryComparison::Gone,
+    if are_together && can_share_history(newer.revision, older.revision) {
+        HistoryComparison::Same
+    } else {
+        HistoryComparison::Gone
     }
 }
 

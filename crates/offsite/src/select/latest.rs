@@ -195,11 +195,12 @@ pub fn resolve_latest(
     };
     // Only a few manifests were read. Among them, one from before a rollback can have the highest
     // revision.
-    let best = match is_settled {
-        true => known
+    let best = if is_settled {
+        known
             .first()
-            .map(|(copy, record)| (OffsiteBackup::clone(copy), record.clone())),
-        false => named(latest.best),
+            .map(|(copy, record)| (OffsiteBackup::clone(copy), record.clone()))
+    } else {
+        named(latest.best)
     };
     if let Some(best) = best {
         found.best = best.0.clone();

@@ -330,9 +330,12 @@ impl BackupRequest<'_> {
         let mut names_alone = found.possible.iter();
         // Two clusters can back up in the same second.
         let are_different = names_alone.all(|(copy, _)| names.insert(&copy.backup));
-        let name = |copy: &OffsiteBackup| match are_different {
-            true => copy.backup.clone(),
-            false => format!("{}-r{}", copy.backup, copy.revision),
+        let name = |copy: &OffsiteBackup| {
+            if are_different {
+                copy.backup.clone()
+            } else {
+                format!("{}-r{}", copy.backup, copy.revision)
+            }
         };
         let possible = found.possible.iter();
         let named: Vec<_> = possible
@@ -342,12 +345,11 @@ impl BackupRequest<'_> {
         let options: Vec<_> = options
             .map(|(name, text, _)| (name.as_str(), text.clone()))
             .collect();
-        let question = match found.are_beside {
-            true => {
-                "This destination contains backups from two clusters that were running at \
-                 the same time. Which backup do you want?"
-            }
-            false => INCARNATION_PROMPT,
+        let question = if found.are_beside {
+            "This destination contains backups from two clusters that were running at \
+             the same time. Which backup do you want?"
+        } else {
+            INCARNATION_PROMPT
         };
         let meant = prompt(question, &options).map_err(SelectError::Prompt)?;
         let meant = named.iter().find(|(name, _, _)| *name == meant);

@@ -187,9 +187,10 @@ impl ContainerLauncher {
 
     /// Returns the standard variables, followed by the container's own in order.
     fn env(&self) -> Result<Vec<(String, String)>, String> {
-        let host = match self.context.only_ipv6.load(Ordering::Relaxed) {
-            true => "::1",
-            false => "127.0.0.1",
+        let host = if self.context.only_ipv6.load(Ordering::Relaxed) {
+            "::1"
+        } else {
+            "127.0.0.1"
         };
         let mut env = vec![
             ("KUBERNETES_SERVICE_HOST".to_string(), host.to_string()),

@@ -138,9 +138,10 @@ fn discovered(cluster: &OperatorCluster, is_for_pods: bool) -> Vec<Value> {
 /// (`pkg/prometheus/promcfg.go`). Supports only the fields that our monitors use.
 fn scrape_config(cluster: &OperatorCluster, monitor: &Value) -> Value {
     let spec = &monitor["spec"];
-    let (kind, endpoints) = match monitor["kind"] == "PodMonitor" {
-        true => ("pod", &spec["podMetricsEndpoints"]),
-        false => ("service", &spec["endpoints"]),
+    let (kind, endpoints) = if monitor["kind"] == "PodMonitor" {
+        ("pod", &spec["podMetricsEndpoints"])
+    } else {
+        ("service", &spec["endpoints"])
     };
     let selected = format!("__meta_kubernetes_{kind}_label_app");
     let keep = |label: &str, value: &Value| json!({"action": "keep", "source_labels": [label], "regex": value});

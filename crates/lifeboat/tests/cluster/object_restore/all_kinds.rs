@@ -51,20 +51,22 @@ const DIFFERENT: [(&str, &str); 11] = [
 
 /// Returns the API path of a resource, and whether it is namespaced.
 fn place(cluster: &OperatorCluster, example: &UpstreamExample) -> Option<(String, bool)> {
-    let root = match example.api_version.contains('/') {
-        true => "apis",
-        false => "api",
+    let root = if example.api_version.contains('/') {
+        "apis"
+    } else {
+        "api"
     };
     let root = format!("/{root}/{}", example.api_version);
     let all = get_raw(cluster, &root)?;
     let mut all = all["resources"].as_array()?.iter();
     let one = all.find(|one| one["name"] == example.resource.as_str())?;
-    Some(match one["namespaced"] == true {
-        true => (
+    Some(if one["namespaced"] == true {
+        (
             format!("{root}/namespaces/{NAMESPACE}/{}", example.resource),
             true,
-        ),
-        false => (format!("{root}/{}", example.resource), false),
+        )
+    } else {
+        (format!("{root}/{}", example.resource), false)
     })
 }
 

@@ -78,9 +78,10 @@ fn probe_says_that_it_has_not_tried_to_change_the_bucket() {
     // Simulate a policy that allows everything except deletion.
     let line = HttpServer::start(move |request| {
         let body = request.body();
-        match request.what.starts_with("DELETE") {
-            true => http_response(403, ""),
-            false => request.forward(&behind, &body),
+        if request.what.starts_with("DELETE") {
+            http_response(403, "")
+        } else {
+            request.forward(&behind, &body)
         }
     });
     let mut probe = command(&["offsite", "probe", "s3://backups/etcd"]);
@@ -372,9 +373,10 @@ fn fetch_warns_if_it_cannot_check_for_higher_revisions() {
     // Simulate a policy that only allows listing below one cluster's prefix.
     let line = HttpServer::start(move |request| {
         let body = request.body();
-        match request.what.contains("delimiter=") {
-            true => http_response(403, ""),
-            false => request.forward(&behind, &body),
+        if request.what.contains("delimiter=") {
+            http_response(403, "")
+        } else {
+            request.forward(&behind, &body)
         }
     });
     let name = node::names(&backups, "backup").remove(0);

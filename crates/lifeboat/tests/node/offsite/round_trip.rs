@@ -133,9 +133,10 @@ impl RoundTripFixture {
         let mut waiting = vec![self.path("store")];
         while let Some(dir) = waiting.pop() {
             for entry in dir.read_dir().unwrap().flatten() {
-                match entry.path().is_dir() {
-                    true => waiting.push(entry.path()),
-                    false => found.push(entry.path()),
+                if entry.path().is_dir() {
+                    waiting.push(entry.path())
+                } else {
+                    found.push(entry.path())
                 }
             }
         }

@@ -26,9 +26,10 @@ fn parse(program: &str, words: &[&str]) -> Result<String, String> {
     let mut command = Command::new(env!("CARGO_BIN_EXE_etcd-lifeboat"));
     command.arg0(program.replace(' ', "-")).env_clear();
     let output = command.args(words).arg("--help").output().unwrap();
-    match output.status.success() {
-        true => Ok(told(&output)),
-        false => Err(told(&output)),
+    if output.status.success() {
+        Ok(told(&output))
+    } else {
+        Err(told(&output))
     }
 }
 

@@ -74,9 +74,10 @@ pub(crate) fn apply(machine: &Machine, random: &mut Random) -> Vec<Damage> {
             Kind::Flip,
             Kind::Delete,
         ];
-        let kind = match *file == machine.path(DB) && random.below(6) == 0 {
-            true => Kind::Stale,
-            false => *random.pick(&kinds).unwrap(),
+        let kind = if *file == machine.path(DB) && random.below(6) == 0 {
+            Kind::Stale
+        } else {
+            *random.pick(&kinds).unwrap()
         };
         let used = used_bytes(file);
         let mut offset = random.below(used.len() as u64);

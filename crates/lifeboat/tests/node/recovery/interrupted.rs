@@ -356,9 +356,10 @@ fn a_restore_whose_etcd_does_not_come_up_gives_way_to_another_one() {
             machine.ok(&format!("ls {OPERATION_DIR}/old/member/snap/db"));
         }
         let said = machine.refused("--rollback");
-        let reason = match has_old {
-            true => "restarting the old etcd member could cause split brain",
-            false => "this node has no previous etcd data",
+        let reason = if has_old {
+            "restarting the old etcd member could cause split brain"
+        } else {
+            "this node has no previous etcd data"
         };
         assert!(said.contains(reason), "{fault}: {said}");
 

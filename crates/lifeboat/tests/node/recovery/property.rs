@@ -123,9 +123,10 @@ impl CrashedMember {
         let rolled_forward = backups.map(|(_, revision)| {
             let end = LogPosition::end_of(*revision);
             // Rolling forward requires a segment that overlaps the end of the backup.
-            match segments.iter().any(|one| one.after < end && one.to >= end) {
-                true => covered_until(&segments, *revision),
-                false => *revision,
+            if segments.iter().any(|one| one.after < end && one.to >= end) {
+                covered_until(&segments, *revision)
+            } else {
+                *revision
             }
         });
         rolled_forward

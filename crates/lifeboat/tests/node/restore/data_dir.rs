@@ -65,9 +65,10 @@ fn etcd_starts_and_operates_from_restored_data(
     let snapshot = source.snapshot("s.db", &[]);
     let before = revision(&source);
     let hash = hash_kv(&source, before);
-    let flags: &[&str] = match bump {
-        true => &["--bump-revision", "1000000", "--mark-compacted"],
-        false => &[],
+    let flags: &[&str] = if bump {
+        &["--bump-revision", "1000000", "--mark-compacted"]
+    } else {
+        &[]
     };
     let (mut server, result) = start_restored(&binaries, text(&snapshot), flags);
     let client = server.client();

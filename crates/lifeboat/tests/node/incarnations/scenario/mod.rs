@@ -87,9 +87,10 @@ impl ClusterScenario {
 
     /// Each node has a repository of its own.
     pub(crate) fn repository(&self) -> PathBuf {
-        self.dir.path().join(match self.is_on_other {
-            false => "backups",
-            true => "backups-of-other",
+        self.dir.path().join(if !self.is_on_other {
+            "backups"
+        } else {
+            "backups-of-other"
         })
     }
 
@@ -293,9 +294,10 @@ impl ClusterScenario {
         self.begin_with(&what, |story, data_dir| {
             let mut restore = story.program(&[&["restore"], args].concat());
             let output = restore.args(story.member_flags(data_dir)).output().unwrap();
-            match output.status.success() {
-                true => Ok(()),
-                false => Err(told(&output)),
+            if output.status.success() {
+                Ok(())
+            } else {
+                Err(told(&output))
             }
         });
     }

@@ -93,12 +93,11 @@ impl ClusterScenario {
         ];
         let output = self.program(&args).output().unwrap();
         let said = String::from_utf8_lossy(&output.stderr).into_owned();
-        let state = match output.status.success() {
-            true => {
-                let map = serde_json::from_slice(&output.stdout).unwrap();
-                Some(State::from([content_of(&map)]))
-            }
-            false => said.contains("did not exist then").then(State::new),
+        let state = if output.status.success() {
+            let map = serde_json::from_slice(&output.stdout).unwrap();
+            Some(State::from([content_of(&map)]))
+        } else {
+            said.contains("did not exist then").then(State::new)
         };
         QueryResult {
             command: ran(&args),
