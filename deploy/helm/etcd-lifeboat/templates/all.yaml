@@ -1897,7 +1897,7 @@ spec:
   - expression: variables.now == variables.before
     message: >-
       the annotation lifeboat.etcd.io/backup is reserved for scheduled backups and
-      cannot be set manually; remove it
+      cannot be added, changed or removed manually
   variables:
   - expression: "oldObject == null ? '' : (has(oldObject.metadata.annotations) && 'lifeboat.etcd.io/backup' in oldObject.metadata.annotations ? oldObject.metadata.annotations['lifeboat.etcd.io/backup'] : '')"
     name: before
@@ -2014,8 +2014,8 @@ spec:
       variables.args.filter(arg, !(arg in
       ["--follow-offsite-target","--offsite-credentials=/offsite-credentials","--backup-dir=/var/lib/etcd-auto-backup","--backup-dir=/backups","--volume-path=/volume","--secure-listen-address=[$(POD_IP)]:9079","--tls-cert-file=/metrics-tls/tls.crt","--tls-private-key-file=/metrics-tls/tls.key"] || (!arg.contains('$') && ["--backup=","--keep-daily=","--keep-hourly=","--listen=127.0.0.1:","--lock-timeout=","--log-format=","--max-bandwidth=","--max-number-of-backups=","--max-size-of-backups-gb=","--min-free=","--node-name=","--origin=","--pvc-name=","--schedule=","--source=","--timezone=","--type="].exists(flag, arg.startsWith(flag))))).size() == 1
     message: >-
-      an etcd-lifeboat pod must not have unsupported flags or environment variable
-      references in its arguments
+      an etcd-lifeboat pod must use only supported flags and must not reference
+      environment variables in its arguments
   - expression: >-
       variables.container.?env.orValue([]).all(variable, has(variable.valueFrom) &&
       has(variable.valueFrom.fieldRef) &&
@@ -2043,8 +2043,8 @@ spec:
       context.?readOnlyRootFilesystem.orValue(false) && context.?capabilities.?drop.orValue([]) == ['ALL'] &&
       context.capabilities.?add.orValue([]).all(name, name == 'DAC_READ_SEARCH'))
     message: >-
-      an etcd-lifeboat pod must be unprivileged, use a read-only root filesystem,
-      drop all capabilities, and add back none except DAC_READ_SEARCH
+      an etcd-lifeboat pod must be unprivileged, use a read-only root filesystem, and
+      drop all capabilities (only DAC_READ_SEARCH may be added)
   - expression: >-
       variables.template.?metadata.?annotations.orValue({}).all(key,
       !["container.apparmor.security.beta.kubernetes.io/","container.seccomp.security.alpha.kubernetes.io/","seccomp.security.alpha.kubernetes.io/","cdi.k8s.io/","io.containerd.","io.kubernetes.cri"].exists(prefix, key.startsWith(prefix)))
@@ -3969,7 +3969,7 @@ spec:
   - expression: variables.now == variables.before
     message: >-
       the annotation lifeboat.etcd.io/backup is reserved for scheduled backups and
-      cannot be set manually; remove it
+      cannot be added, changed or removed manually
   variables:
   - expression: "oldObject == null ? '' : (has(oldObject.metadata.annotations) && 'lifeboat.etcd.io/backup' in oldObject.metadata.annotations ? oldObject.metadata.annotations['lifeboat.etcd.io/backup'] : '')"
     name: before
@@ -4086,8 +4086,8 @@ spec:
       variables.args.filter(arg, !(arg in
       ["--follow-offsite-target","--offsite-credentials=/offsite-credentials","--backup-dir=/var/lib/etcd-auto-backup","--backup-dir=/backups","--volume-path=/volume","--secure-listen-address=[$(POD_IP)]:9079","--tls-cert-file=/metrics-tls/tls.crt","--tls-private-key-file=/metrics-tls/tls.key"] || (!arg.contains('$') && ["--backup=","--keep-daily=","--keep-hourly=","--listen=127.0.0.1:","--lock-timeout=","--log-format=","--max-bandwidth=","--max-number-of-backups=","--max-size-of-backups-gb=","--min-free=","--node-name=","--origin=","--pvc-name=","--schedule=","--source=","--timezone=","--type="].exists(flag, arg.startsWith(flag))))).size() == 1
     message: >-
-      an etcd-lifeboat pod must not have unsupported flags or environment variable
-      references in its arguments
+      an etcd-lifeboat pod must use only supported flags and must not reference
+      environment variables in its arguments
   - expression: >-
       variables.container.?env.orValue([]).all(variable, has(variable.valueFrom) &&
       has(variable.valueFrom.fieldRef) &&
@@ -4115,8 +4115,8 @@ spec:
       context.?readOnlyRootFilesystem.orValue(false) && context.?capabilities.?drop.orValue([]) == ['ALL'] &&
       context.capabilities.?add.orValue([]).all(name, name == 'DAC_READ_SEARCH'))
     message: >-
-      an etcd-lifeboat pod must be unprivileged, use a read-only root filesystem,
-      drop all capabilities, and add back none except DAC_READ_SEARCH
+      an etcd-lifeboat pod must be unprivileged, use a read-only root filesystem, and
+      drop all capabilities (only DAC_READ_SEARCH may be added)
   - expression: >-
       variables.template.?metadata.?annotations.orValue({}).all(key,
       !["container.apparmor.security.beta.kubernetes.io/","container.seccomp.security.alpha.kubernetes.io/","seccomp.security.alpha.kubernetes.io/","cdi.k8s.io/","io.containerd.","io.kubernetes.cri"].exists(prefix, key.startsWith(prefix)))
@@ -4655,8 +4655,8 @@ spec:
       variables.args.filter(arg, !(arg in
       ["--follow-offsite-target","--offsite-credentials=/offsite-credentials","--backup-dir=/var/lib/etcd-auto-backup","--backup-dir=/backups","--volume-path=/volume"] || (!arg.contains('$') && ["--backup=","--keep-daily=","--keep-hourly=","--listen=127.0.0.1:","--lock-timeout=","--log-format=","--max-bandwidth=","--max-number-of-backups=","--max-size-of-backups-gb=","--min-free=","--node-name=","--origin=","--pvc-name=","--schedule=","--source=","--timezone=","--type="].exists(flag, arg.startsWith(flag))))).size() == 1
     message: >-
-      an etcd-lifeboat pod must not have unsupported flags or environment variable
-      references in its arguments
+      an etcd-lifeboat pod must use only supported flags and must not reference
+      environment variables in its arguments
   - expression: >-
       variables.container.?env.orValue([]).all(variable, has(variable.valueFrom) &&
       has(variable.valueFrom.fieldRef) &&
@@ -4684,8 +4684,8 @@ spec:
       context.?readOnlyRootFilesystem.orValue(false) && context.?capabilities.?drop.orValue([]) == ['ALL'] &&
       context.capabilities.?add.orValue([]).all(name, name == 'DAC_READ_SEARCH'))
     message: >-
-      an etcd-lifeboat pod must be unprivileged, use a read-only root filesystem,
-      drop all capabilities, and add back none except DAC_READ_SEARCH
+      an etcd-lifeboat pod must be unprivileged, use a read-only root filesystem, and
+      drop all capabilities (only DAC_READ_SEARCH may be added)
   - expression: >-
       variables.template.?metadata.?annotations.orValue({}).all(key,
       !["container.apparmor.security.beta.kubernetes.io/","container.seccomp.security.alpha.kubernetes.io/","seccomp.security.alpha.kubernetes.io/","cdi.k8s.io/","io.containerd.","io.kubernetes.cri"].exists(prefix, key.startsWith(prefix)))
@@ -4924,8 +4924,8 @@ spec:
       variables.args.filter(arg, !(arg in
       ["--follow-offsite-target","--offsite-credentials=/offsite-credentials","--backup-dir=/var/lib/etcd-auto-backup","--backup-dir=/backups","--volume-path=/volume"] || (!arg.contains('$') && ["--backup=","--keep-daily=","--keep-hourly=","--listen=127.0.0.1:","--lock-timeout=","--log-format=","--max-bandwidth=","--max-number-of-backups=","--max-size-of-backups-gb=","--min-free=","--node-name=","--origin=","--pvc-name=","--schedule=","--source=","--timezone=","--type="].exists(flag, arg.startsWith(flag))))).size() == 1
     message: >-
-      an etcd-lifeboat pod must not have unsupported flags or environment variable
-      references in its arguments
+      an etcd-lifeboat pod must use only supported flags and must not reference
+      environment variables in its arguments
   - expression: >-
       variables.container.?env.orValue([]).all(variable, has(variable.valueFrom) &&
       has(variable.valueFrom.fieldRef) &&
@@ -4953,8 +4953,8 @@ spec:
       context.?readOnlyRootFilesystem.orValue(false) && context.?capabilities.?drop.orValue([]) == ['ALL'] &&
       context.capabilities.?add.orValue([]).all(name, name == 'DAC_READ_SEARCH'))
     message: >-
-      an etcd-lifeboat pod must be unprivileged, use a read-only root filesystem,
-      drop all capabilities, and add back none except DAC_READ_SEARCH
+      an etcd-lifeboat pod must be unprivileged, use a read-only root filesystem, and
+      drop all capabilities (only DAC_READ_SEARCH may be added)
   - expression: >-
       variables.template.?metadata.?annotations.orValue({}).all(key,
       !["container.apparmor.security.beta.kubernetes.io/","container.seccomp.security.alpha.kubernetes.io/","seccomp.security.alpha.kubernetes.io/","cdi.k8s.io/","io.containerd.","io.kubernetes.cri"].exists(prefix, key.startsWith(prefix)))
