@@ -34,7 +34,8 @@ pub(crate) struct Args {
     /// 2026-12-20T22:00:00Z [default: just before the deletion]
     #[arg(long, value_name = "WHEN", default_value = BEFORE_DELETION, hide_default_value = true)]
     pub(super) at: String,
-    /// Restore the objects as they were at this etcd revision
+    /// Restore the objects as they were at this etcd revision. For a point before etcd was reset
+    /// or restored, use --at instead
     #[arg(long, value_name = "REVISION", conflicts_with = "at", value_parser = clap::value_parser!(i64).range(1..))]
     pub(super) at_revision: Option<i64>,
     /// Show the plan without making changes (the default without --yes)

@@ -151,7 +151,8 @@ async fn restore(
         output::print(&render::manifests_yaml(&manifests)?);
     } else {
         output::print(&format!("{}\n", args.nodes.cluster.describe_target().await));
-        output::print(&render::restore_plan(&plan, past.at));
+        let by_revision = args.at_revision.is_some();
+        output::print(&render::restore_plan(&plan, past.at, by_revision));
         let changes: String = changes.iter().map(changes::diff).collect();
         output::print(&changes);
     }

@@ -22,7 +22,11 @@ fn row(action: &str, id: &ObjectId, note: &str) -> [String; 4] {
 }
 
 /// Renders the planned actions and the reasons for skipping the other objects.
-pub(super) fn restore_plan(plan: &ObjectRestorePlan, at: Option<Timestamp>) -> String {
+pub(super) fn restore_plan(
+    plan: &ObjectRestorePlan,
+    at: Option<Timestamp>,
+    by_revision: bool,
+) -> String {
     let mut text = String::new();
     if let Some(at) = at {
         text += &format!("Restore plan for objects as of {}:\n", format_local(at));
@@ -45,17 +49,7 @@ pub(super) fn restore_plan(plan: &ObjectRestorePlan, at: Option<Timestamp>) -> S
                 continue;
             }
         };
-        // Without --at, a rerun would use the most recent deletion, which may be that of an empty
-        // replacement object.
-        let again = "run this command again";
-        let notes = item.notes.join("; ");
-        let notes = match at {
-            Some(at) => {
-                let at = ShellCommand::fragment().option("--at", at);
-                notes.replace(again, &format!("{again} with {at}"))
-            }
-            None => notes,
-        };
+        let notes = pin_rerun(&item.notes.join("; "), at, by_revision);
         rows.push(row(what, &item.id, &notes));
     }
     if !rows.is_empty() {
@@ -70,6 +64,18 @@ pub(super) fn restore_plan(plan: &ObjectRestorePlan, at: Option<Timestamp>) -> S
         };
     }
     text
+}
+
+/// Makes advice to rerun the command select the same point in time. Without `--at`, a rerun would
+/// use the most recent deletion, which may be that of an empty replacement object. A command with
+/// `--at-revision` is already exact, and rejects `--at`.
+fn pin_rerun(notes: &str, at: Option<Timestamp>, by_revision: bool) -> String {
+    const AGAIN: &str = "run this command again";
+    let Some(at) = at.filter(|_| !by_revision) else {
+        return notes.into();
+    };
+    let at = ShellCommand::fragment().option("--at", at);
+    notes.replace(AGAIN, &format!("{AGAIN} with {at}"))
 }
 
 pub(super) fn print_outcome(outcome: &ApplyOutcome) {
@@ -153,4 +159,19 @@ pub(super) fn print_event(event: ObjectRestoreEvent<'_>) {
         _ => output::note,
     };
     print(&event.to_string());
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rerun_advice_adds_a_time_only_if_no_revision_was_given() {
+        let notes = "delete the PVC and run this command again";
+        let at = Some(Timestamp::UNIX_EPOCH);
+        assert_eq!(pin_rerun(notes, at, true), notes);
+        let pinned = pin_rerun(notes, at, false);
+        assert!(pinned.contains("again with --at"), "{pinned}");
+        assert!(pinned.contains("1970-01-01T00:00:00Z"), "{pinned}");
+    }
 }
