@@ -1,6 +1,6 @@
 //! Holds the defragmentation window and the result of the last attempt.
 
-use super::locked;
+use super::mutex::locked;
 use crate::http::openmetrics::{MetricsWriter, flag, seconds};
 use jiff::Timestamp;
 use policy::schedule::defrag_window::DefragWindow;

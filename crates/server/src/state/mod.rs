@@ -6,10 +6,13 @@
 
 mod defrag;
 pub(crate) mod inventory;
+mod mutex;
 mod previous_clusters;
 pub(crate) mod upgrade_readiness;
 #[cfg_attr(not(feature = "offsite"), allow(dead_code))]
 pub(crate) mod uploads;
+
+pub(crate) use mutex::locked;
 
 use self::defrag::{DefragmentState, LastDefragmentation};
 use self::inventory::{Inventory, RetainedBackup, build_inventory, scan_additional_instance};
@@ -34,7 +37,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
@@ -45,11 +48,6 @@ const SCAN_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_DELETION_MESSAGES: usize = 16;
 /// How often the repository is scanned. It is also scanned after each backup run.
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
-
-/// Locks `mutex` even if it is poisoned, because a task that panics is restarted.
-pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// Settings that do not change while the server runs.
 pub(crate) struct StaticConfig {
