@@ -11,7 +11,7 @@ pub struct ResourceType {
     pub kind: String,
     /// Empty for the core group.
     pub group: String,
-    /// The name in etcd keys, as in [`crate::Object::resource`].
+    /// The name in etcd keys, as in [`crate::ObjectIdentity::resource`].
     pub stored_as: String,
     pub is_namespaced: bool,
     short: Vec<String>,

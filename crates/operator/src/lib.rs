@@ -15,7 +15,7 @@
 //! - [`install`]: manifests, CRDs, admission policies and alerts.
 //! - [`requests`]: on-demand backups.
 //! - [`export`]: downloads a backup from a node or its volume.
-//! - [`volume_reader`]: reads the backup volume of a lost node.
+//! - `volume_reader`: reads the backup volume of a lost node.
 
 mod cache;
 mod context;

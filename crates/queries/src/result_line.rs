@@ -183,7 +183,7 @@ pub struct ResourceUsage {
     pub namespace: Option<String>,
     pub objects: u64,
     pub bytes: u64,
-    /// The number of changes since [`Top::since`].
+    /// The number of changes since [`TopReport::since`].
     pub changes: u64,
     pub changed_bytes: u64,
     /// The client that made the most changes.

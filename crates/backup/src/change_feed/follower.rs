@@ -200,7 +200,7 @@ pub struct Follower {
 }
 
 impl Follower {
-    /// Sets the key prefixes that future segments omit; see [`ChangeLog::without`].
+    /// Sets the key prefixes that future segments omit.
     pub fn set_excluded_prefixes(&mut self, left_out: Option<Vec<String>>) {
         self.connected.log.left_out = left_out;
     }

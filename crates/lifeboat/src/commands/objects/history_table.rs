@@ -128,7 +128,7 @@ fn format_time(event: &ObjectChangeEvent) -> String {
     }
 }
 
-/// Returns display text for [`Event::what`], whose values are part of the JSON and `lines` formats.
+/// Returns display text for an event's `what`, whose values are part of the JSON and `lines` formats.
 fn describe_change(event: &ObjectChangeEvent) -> &str {
     match event.what.as_str() {
         "changed, and is unreadable" => "changed (unreadable)",
