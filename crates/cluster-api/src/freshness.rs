@@ -1,7 +1,7 @@
 //! Decides whether the nodes' backups are up to date. This runs outside the backup server, and does
 //! not use the node's clock.
 //!
-//! Every verified backup counts, whoever requested it, because any of them can be restored.
+//! Every verified backup counts, regardless of its trigger, because any of them can be restored.
 
 use crate::conditions::StatusReason;
 use crate::resources::{NodeBackupStatus, NodeMember, OtherEtcdStatus};
